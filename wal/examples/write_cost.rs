@@ -173,7 +173,8 @@ fn read_into(path: &Path, what: &str, total: u64, flags: (i32, i32), buffer: &mu
     Ok(())
 }
 
-/// Reads through a mapping; with `leave`, each step is unmapped after use and dropped from the cache.
+/// Reads the file through a mapping, 1 MiB at a time. If `leave` is set, each chunk is unmapped after use and
+/// dropped from the page cache.
 fn read(path: &Path, what: &str, total: u64, leave: bool) -> Outcome<()> {
     let file = File::open(path)?;
     let run = Run::begin()?;
@@ -232,18 +233,18 @@ fn main() -> Outcome<()> {
             std::thread::sleep(std::time::Duration::from_secs(5));
         }
         write(&path, way, total, piece, source, buffer)?;
-        // Whole steps only.
+        // Round down to whole MiB, the chunk size of `read`.
         let total = std::fs::metadata(&path)?.len() >> 20 << 20;
         match way {
-            Way::BufferedAgain => read(&path, "  read, in the cache", total, false)?,
+            Way::BufferedAgain => read(&path, "  mmap read, cached", total, false)?,
             Way::DirectAgain => {
                 read_into(&path, "  O_DIRECT read", total, (libc::O_DIRECT, 0), buffer)?;
                 read_into(&path, "  RWF_DONTCACHE read", total, (0, RWF_DONTCACHE), buffer)?;
-                read(&path, "  read, from the disk, left as found", total, true)?;
-                read(&path, "  read, from the disk", total, false)?;
-                read_into(&path, "  pread, in the cache", total, (0, 0), buffer)?;
-                read_into(&path, "  O_DIRECT read, in the cache", total, (libc::O_DIRECT, 0), buffer)?;
-                read(&path, "  read, in the cache", total, false)?;
+                read(&path, "  mmap read, uncached, evicting", total, true)?;
+                read(&path, "  mmap read, uncached", total, false)?;
+                read_into(&path, "  pread, cached", total, (0, 0), buffer)?;
+                read_into(&path, "  O_DIRECT read, cached", total, (libc::O_DIRECT, 0), buffer)?;
+                read(&path, "  mmap read, cached", total, false)?;
             }
             _ => {}
         }

@@ -119,7 +119,7 @@ pub struct LogStart {
 /// copy is needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// Term, vote, commit.
+    /// The term, vote and commit index.
     pub hard: HardState,
     /// The start of the Raft log.
     pub log_start: LogStart,

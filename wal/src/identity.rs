@@ -29,7 +29,7 @@ use crate::types::{NodeId, RaftGroupId, ShardId};
 pub const DIRECTORY_VERSION: u32 = 2;
 /// Format version of a data directory that contains its own WALs. Every release supports it.
 const WITH_WAL_VERSION: u32 = 1;
-/// Maximum number of shards: more than any machine has cores.
+/// Maximum number of shards. It exceeds the core count of any machine.
 pub const SHARDS_MAX: u16 = 1024;
 /// Maximum file size to read. The format needs about 200 bytes plus a path.
 const FILE_MAX: usize = 8192;
@@ -199,7 +199,8 @@ impl Identity {
         write().map_err(|source| IdentityError::Io { what: "write", path: path.clone(), source })
     }
 
-    /// Checks the stored cluster id against the id that the node was configured with or received from a peer.
+    /// Checks that the stored cluster id equals `expected`, which comes from the node's configuration or from
+    /// a peer.
     ///
     /// # Errors
     /// If the directory belongs to another cluster.

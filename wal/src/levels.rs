@@ -1,4 +1,5 @@
-//! The stored formats of this crate and the highest level of each that it reads. Levels start at 1.
+//! The on-disk formats of this crate, and the highest level (version) of each format that the crate can read.
+//! Levels start at 1.
 
 use crate::{frame, identity, partition, producer_state, write_cache};
 

@@ -1,4 +1,5 @@
-//! chronik's storage layer: record batches, the shard WAL, partition files and recovery.
+//! chronik's storage layer: record batches, the write-ahead log (WAL) of each shard, partition files and
+//! recovery.
 //!
 //! This crate knows nothing about Raft or Kafka requests: terms, votes and configurations are plain numbers
 //! and bytes here. All code is pure except [`disk`], the only module that accesses files. Only
@@ -20,7 +21,8 @@
 //! 4. [`disk`]: blocking file I/O behind a trait, with a real implementation and a simulated one that injects
 //!    torn writes, lost writes, bit flips and full disks.
 //! 5. [`frame`], [`shard_wal`], [`recovery`]: the WAL of a shard: its format, its segments and its recovery.
-//!    [`write_cache`]: copies of batches that survive a process crash until their WAL write is durable.
+//!    [`write_cache`]: copies of batches whose WAL write is not yet durable. The copies survive a process
+//!    crash.
 //! 6. [`tail`]: the newest entries of a Raft group, in memory.
 //! 7. [`partition`]: the files of a partition. [`placing`]: direct writes into these files.
 //! 8. [`identity`], [`lock`], [`reshard`]: the owner of the data directory, its lock, and changing the number
@@ -33,8 +35,9 @@
 //!   of reuse.
 //! - Partition files hold only committed batches, byte for byte as Apache Kafka writes them, and are never
 //!   truncated while the node runs.
-//! - Data that recovery cannot verify is either a torn tail (above every durable mark) or corruption (below a
-//!   durable mark). It is never silently skipped.
+//! - Data that fails verification during recovery is never silently skipped. It is corruption if the WAL
+//!   holds proof that it had been durable (a *durable mark*). Otherwise it is a *torn tail*: a last write
+//!   that a crash interrupted.
 //! - Every length read from a disk or a producer is checked before it is used.
 
 pub mod batch;

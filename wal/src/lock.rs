@@ -1,5 +1,5 @@
 //! The lock that restricts a data directory to one process at a time. It is acquired first at startup and
-//! held until the process exits. The kernel releases it however the process exits.
+//! held until the process exits. The kernel releases the lock even if the process crashes or is killed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -63,8 +63,8 @@ impl DirectoryLock {
             }
             Err(error) => return Err(fail(error.into())),
         }
-        // The process id is for the error message of the next process. The lock itself is the flock, so the
-        // id need not be durable.
+        // The process id is stored only so that a process that fails to get the lock can name the holder. The
+        // lock itself is the flock, so the id need not be durable.
         file.set_len(0).map_err(fail)?;
         writeln!(file, "{}", std::process::id()).map_err(fail)?;
         Ok(Self { _file: file })

@@ -27,7 +27,8 @@ pub enum Bug {
     TombstoneRemovedEarly,
     /// A transaction marker counts as written to a partition before it is committed there.
     MarkerNotAwaited,
-    /// Uncommitted transaction markers determine which records count as committed.
+    /// Transaction markers that Raft has not yet committed determine which transactional records count as
+    /// committed.
     StableOffsetAhead,
     /// A transaction begins in a partition without verification by its coordinator.
     ZombieAdmitted,
@@ -39,11 +40,12 @@ pub enum Bug {
     PlacedUnchecked,
     /// A WAL write counts as durable before the files that received its direct writes are synced.
     PlacedNotSynced,
-    /// Direct writes reuse the blocks of batches that were replaced.
+    /// Direct writes reuse the file blocks of batches whose Raft entries were replaced.
     PlacedTwice,
     /// Startup truncates the directly written batches beyond the checkpoint.
     PlacedCutOff,
-    /// A segment is closed before write-behind has reached the batches written directly into it.
+    /// A segment is closed before write-behind has advanced past the batches that were written directly into
+    /// the segment.
     PlacedLeftBehind,
     /// A node authorizes clients with its ACLs no matter how stale they are.
     RightsOutlived,
@@ -62,15 +64,17 @@ pub enum Bug {
     ShareAnsweredEarly,
     /// Share group records that were in the acquired state during a leader change count as done.
     AcquiredCountAsDone,
-    /// A replica that starts from an advanced log start loses the aborted transactions that began below it.
+    /// A replica whose log begins at a later log start offset loses the aborted transactions that began below
+    /// that offset.
     AbortedForgotten,
     /// A replica that restarts while it catches up loses the transactions that it had applied.
     CatchUpStateLost,
     /// A partition evicts producers when it has many.
     ProducersEvicted,
-    /// A large producer state is reduced to its transactions although no snapshot file holds the rest.
+    /// A large producer state is stored with only its transactions, although no snapshot file holds the rest
+    /// of the state.
     ProducerStateCut,
-    /// A transaction is verified by topic name, while its markers use the topic id.
+    /// Transaction verification identifies a topic by name, while the transaction's markers use the topic id.
     VerifiedByName,
     /// A leader accepts records although its followers are low on disk space.
     DiskLowIgnored,
@@ -79,15 +83,16 @@ pub enum Bug {
     LogStartNotShared,
     /// A node keeps running although its data directory lacks entries that it has acknowledged.
     OutdatedDataIgnored,
-    /// A batch is acknowledged when a majority of the voters have cached it.
+    /// With write caching, a batch is acknowledged as soon as only a majority of the voters have cached it.
     EarlyByMajority,
-    /// A follower's report of cached entries counts as its synced acknowledgement.
+    /// A follower's report that it has cached entries counts as an acknowledgement that it has synced them.
     CachedCountsAsMatched,
     /// A report of cached entries counts although it is from another term.
     CachedInOldTerm,
-    /// Batches are acknowledged early before every voter has synced a membership change.
+    /// Batches are acknowledged from the write cache although not every voter has synced the latest
+    /// membership change.
     EarlyAfterChange,
-    /// A batch counts as cached before it is copied.
+    /// A batch counts as cached before it is copied into the write cache.
     AcknowledgedBeforeCached,
     /// A batch counts as cached although an earlier entry of its log is neither cached nor durable.
     CachedBehindGap,
@@ -97,13 +102,14 @@ pub enum Bug {
     StaleCacheReplayed,
     /// A transactional batch is acknowledged before it is committed.
     TransactionAcknowledgedEarly,
-    /// The latest offset leaves out batches that were acknowledged early.
+    /// The latest offset excludes batches that were acknowledged from the write cache.
     LatestBehindAcknowledged,
-    /// Early acknowledgements continue while nothing is committed.
+    /// Batches continue to be acknowledged from the write cache although the commit index does not advance.
     CacheWindowUnbounded,
     /// No zeros follow the last batch in a file from the segment pool.
     StaleBytesExposed,
-    /// A header is written into a file from the segment pool before the zeros behind its batch are durable.
+    /// In a file from the segment pool, a batch header is written before the zeros that follow the batch are
+    /// durable.
     EndMarkNotSynced,
     /// A file from the segment pool is overwritten while a reader has it mapped.
     PooledWhileRead,

@@ -36,7 +36,8 @@ pub enum ReshardError {
     /// A directory operation failed.
     #[error("cannot put the new WALs in place: {0}")]
     Switch(#[from] io::Error),
-    /// A WAL is corrupt. The affected replicas must first be determined with the old number of shards.
+    /// A WAL is corrupt. The replicas that the corruption affects must be identified before the number of
+    /// shards changes.
     #[error(
         "the WAL of shard {0} is corrupt; run `chronik-server log repair` before changing the number of \
          shards"
@@ -161,8 +162,8 @@ fn shard_config(template: &WalConfig, root: &Path, identity: &Identity, shard: S
     WalConfig { directory: root.join(shard.to_string()), identity: identity.wal(shard), ..template.clone() }
 }
 
-/// Writes a WAL for each new shard. The old shards are recovered one at a time, so that memory is bounded by
-/// what one recovery needs.
+/// Writes a WAL for each new shard. The old shards are recovered one at a time, so peak memory use is that of
+/// a single recovery.
 fn write_all(
     disk: &dyn Disk,
     wal_root: &Path,
@@ -316,7 +317,7 @@ mod tests {
         }
         let names: Vec<String> =
             disk.list_dir(Path::new(DATA)).unwrap().into_iter().map(|entry| entry.name).collect();
-        assert_eq!(names, ["meta.properties", "wal"], "nothing is left behind");
+        assert_eq!(names, ["meta.properties", "wal"], "no temporary directory remains");
     }
 
     /// Rule 20: crashes at every write of the change, and again at every write of the startup that completes

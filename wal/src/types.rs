@@ -28,7 +28,8 @@ number! {
     NodeId(i32)
 }
 number! {
-    /// One executor of this node, counted from zero. Shard 0 also runs the metadata group.
+    /// The index of a shard (executor thread) of this node, counted from zero. Shard 0 also runs the metadata
+    /// quorum.
     ShardId(u16)
 }
 number! {
@@ -37,8 +38,8 @@ number! {
     RaftGroupId(u64)
 }
 number! {
-    /// One incarnation of a replica within a group: the id that Raft votes with (core/docs/safety.md, rule
-    /// 8).
+    /// The Raft id of a replica within its Raft group. Each incarnation of a replica has its own id
+    /// (core/docs/safety.md, rule 8).
     PeerId(u64)
 }
 number! {

@@ -115,7 +115,7 @@ pub struct BatchInfo {
     pub last_offset_delta: i32,
     /// Total size of the batch in bytes, including the 12 that the length field does not count. At least 61.
     pub size_bytes: usize,
-    /// Leader epoch that it was appended in.
+    /// Leader epoch in which the batch was appended.
     pub leader_epoch: LeaderEpoch,
     /// Stored CRC-32C.
     pub crc: u32,
@@ -161,19 +161,21 @@ impl BatchInfo {
         }
     }
 
-    /// Whether it belongs to a transaction.
+    /// Whether the batch belongs to a transaction.
     #[must_use]
     pub fn is_transactional(&self) -> bool {
         self.attributes & TRANSACTIONAL_BIT != 0
     }
 
-    /// Whether its records are markers written by the broker, hidden from consumers.
+    /// Whether this is a control batch, whose records are markers that the broker wrote. Consumers do not see
+    /// them.
     #[must_use]
     pub fn is_control(&self) -> bool {
         self.attributes & CONTROL_BIT != 0
     }
 
-    /// Whether the base timestamp is the time from which compaction may drop its tombstones (KIP-534).
+    /// Whether the base timestamp holds the delete horizon: the time after which compaction may drop the
+    /// batch's tombstones (KIP-534).
     #[must_use]
     pub fn has_delete_horizon(&self) -> bool {
         self.attributes & DELETE_HORIZON_BIT != 0

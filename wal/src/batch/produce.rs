@@ -1,11 +1,11 @@
 //! Validates a produced batch as Kafka's `LogValidator` and `UnifiedLog.append` do, then patches it in place.
 //!
 //! Runs once per produced batch. The header and the CRC are always checked, and so are the records of an
-//! uncompressed batch. The header of a compressed batch is trusted when reading the records would add nothing
-//! ([`must_open`]); such a batch is validated on the shard that owns the partition ([`validate_closed`]). Any
-//! other compressed batch is decompressed and fully read on a helper thread. This is necessary because many
-//! clients write a max timestamp that does not match their records, and retention and timestamp searches rely
-//! on that field.
+//! uncompressed batch. A compressed batch is not decompressed if its header alone shows that the topic
+//! accepts it ([`must_open`]). Such a batch is validated on the shard that owns the partition
+//! ([`validate_closed`]). Any other compressed batch is decompressed and fully read on a helper thread. This
+//! is necessary because many clients write a max timestamp that does not match their records, and retention
+//! and timestamp searches rely on that field.
 //!
 //! This module is stricter than Kafka in these cases:
 //! - Bytes after the batch are rejected, not truncated.
@@ -13,9 +13,8 @@
 //! - Offset deltas must be 0 to n−1.
 //! - A transactional batch needs a producer id, and a producer id needs a non-negative epoch.
 //!
-//! In a test with 20,000 randomly corrupted batches that had a valid CRC, Kafka 4.3.1's `LogValidator`
-//! rejected no batch that is accepted here. Apart from the cases above, it accepted no batch that is rejected
-//! here.
+//! This module was compared with Kafka 4.3.1's `LogValidator` on 20,000 randomly corrupted batches that had a
+//! valid CRC. Both accepted the same batches, except in the stricter cases above.
 
 use zerocopy::FromBytes;
 
@@ -66,10 +65,10 @@ impl Default for ProduceLimits {
     }
 }
 
-/// Returns whether a produced batch must be decompressed and fully validated before it is accepted: either
-/// its header does not say enough about its records, or it is large. Unless the batch is large, returns false
-/// for an uncompressed batch, whose records are validated anyway. Also returns false for an unreadable batch,
-/// which validation rejects.
+/// Returns whether a produced batch must be decompressed and fully validated before it is accepted. This is
+/// the case if the batch is large, or if its records cannot be validated from the header alone. Returns false
+/// for a small uncompressed batch, whose records are validated anyway. Also returns false for an unreadable
+/// batch, which validation rejects.
 ///
 /// `header_is_right` means that the producing client is known to write the records' true max timestamp into
 /// the header.
@@ -90,7 +89,7 @@ pub fn must_open(batch: &[u8], limits: &ProduceLimits, header_is_right: bool) ->
     }
     let is_single = info.record_count == 1;
     let is_right = header_is_right || (is_single && info.max_timestamp == info.base_timestamp);
-    // The header contains neither the smallest timestamp nor which records are out of bounds.
+    // The header does not contain the smallest timestamp, and does not show which records are out of bounds.
     let are_all_within = is_single || limits.timestamp_before_max_ms == i64::MAX;
     !is_right || !are_all_within || timestamp_fault(info.max_timestamp, limits).is_some()
 }
@@ -257,7 +256,8 @@ impl<'l> Judge<'l> {
     }
 }
 
-/// If the topic rejects this record, returns whether its timestamp is the cause, and the reason.
+/// Returns `None` if the topic accepts this record. Otherwise returns whether the timestamp caused the
+/// rejection, and an error message.
 fn record_fault(timestamp: i64, has_key: bool, limits: &ProduceLimits) -> Option<(bool, String)> {
     if limits.key_required && !has_key {
         return Some((false, "a compacted topic cannot accept a record without a key".to_owned()));

@@ -1,10 +1,10 @@
 //! Empty batches: the placeholders that compaction leaves where it removed whole batches, so that offsets and
 //! Raft indexes have no gaps. Consumers do not receive them ([`is_hidden`]).
 //!
-//! An empty batch spans the offsets of a run of removed batches and represents their entries in the Raft log.
-//! The last of these entries is the empty batch itself; the others are empty entries, which are not stored in
-//! a file. The number of entries is stored in the base timestamp, which readers ignore in a batch without
-//! records.
+//! An empty batch spans the offsets of a run of consecutive removed batches, and represents their entries in
+//! the Raft log. When these entries are read, the last one holds the empty batch, and the others are empty
+//! entries, which are not stored in a file. The number of entries is stored in the base timestamp, which
+//! readers ignore in a batch without records.
 //!
 //! A client cannot create an empty batch, because a produced batch must have one record per offset.
 
@@ -20,7 +20,7 @@ use crate::records::Records;
 use crate::types::{KafkaOffset, LeaderEpoch};
 
 impl BatchInfo {
-    /// Whether all of its records were removed.
+    /// Whether compaction has removed all records of the batch.
     #[must_use]
     pub fn is_without_records(&self) -> bool {
         self.record_count == 0
@@ -87,7 +87,7 @@ pub fn in_place_of(base: KafkaOffset, next: KafkaOffset, epoch: LeaderEpoch) -> 
     })
 }
 
-/// Returns the header of a batch as an empty batch, which preserves the producer id, epoch and sequence
+/// Returns a copy of a batch without its records. The copy preserves the producer id, epoch and sequence
 /// numbers.
 ///
 /// # Panics

@@ -7,7 +7,7 @@ use super::*;
 use crate::compress::{CompressionLevels, DecompressCaps};
 use crate::records::BatchBuilder;
 
-/// Time of the first golden record.
+/// Timestamp of the first record in the golden batches.
 const GOLDEN_MS: i64 = 1_700_000_000_000;
 
 /// Returns a batch created by Kafka's own client; see `golden.txt`.
@@ -201,8 +201,8 @@ fn wrong_max_timestamp_is_detected_and_corrected() {
     assert_eq!(batch, batch_of(3));
 }
 
-/// Uses the golden records with every codec and a wrong max timestamp in the header: the last record's, none,
-/// and a later one.
+/// Uses the golden records with every codec, and three wrong max timestamps in the header: the last record's
+/// timestamp, −1, and a timestamp after all records.
 #[test]
 fn a_wrong_max_timestamp_is_found_under_every_codec() {
     for name in ["none", "gzip", "snappy", "lz4", "zstd"] {
@@ -212,7 +212,7 @@ fn a_wrong_max_timestamp_is_found_under_every_codec() {
             store_crc(&mut batch);
             assert_eq!(must_open(&batch, &limits(), false), name != "none");
             let info = validate_produced(&batch, &limits()).unwrap();
-            assert_eq!(info.max_timestamp, GOLDEN_MS + 5, "{name}, {wrong}");
+            assert_eq!(info.max_timestamp, GOLDEN_MS + 5, "codec {name}, max timestamp {wrong} in the header");
             store_max_timestamp(&mut batch, &info);
             assert_eq!(batch, golden(name));
         }

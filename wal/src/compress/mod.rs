@@ -87,8 +87,8 @@ pub struct DecompressCaps {
 pub const RATIO_FREE_BYTES: usize = 16 << 20;
 
 impl Default for DecompressCaps {
-    /// 128 MiB, slightly more than the largest batch that is ever stored, and the maximum ratio that gzip can
-    /// reach.
+    /// Limits the output to 128 MiB, which is slightly more than the largest batch that is ever stored.
+    /// Limits the ratio to the highest that gzip can reach.
     fn default() -> Self {
         Self { bytes_max: 128 << 20, ratio_max: 1032 }
     }
@@ -107,7 +107,7 @@ impl DecompressCaps {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CompressError {
     /// More output than the caps allow: a decompression bomb, or caps set too low.
-    #[error("{codec:?} payload of {input} bytes decompresses to more than {limit}")]
+    #[error("{codec:?} payload of {input} bytes decompresses to more than {limit} bytes")]
     TooLarge {
         /// The codec.
         codec: Compression,
@@ -155,8 +155,8 @@ pub fn decompress(codec: Compression, input: &[u8], caps: &DecompressCaps) -> Re
 /// [`DecompressCaps::default`].
 ///
 /// # Errors
-/// Any error of `read`; [`CompressError::Damaged`] if the payload and its compressed stream do not end at the
-/// same byte.
+/// Any error of `read`, or [`CompressError::Damaged`] if the compressed stream is truncated or followed by
+/// other bytes.
 pub(crate) fn with_decoder<T, E: From<CompressError>>(
     codec: Compression,
     mut input: &[u8],
@@ -173,7 +173,7 @@ pub(crate) fn with_decoder<T, E: From<CompressError>>(
             // the two.
             let (rest, whole) = decoder.finish();
             if whole.is_err() {
-                return Err(damaged(codec, io::Error::other("the frame is cut short")).into());
+                return Err(damaged(codec, io::Error::other("the frame is truncated")).into());
             }
             if !rest.is_empty() {
                 return Err(damaged(codec, io::Error::other("bytes follow the frame")).into());

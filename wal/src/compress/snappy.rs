@@ -49,7 +49,7 @@ impl<'a> RawBlocks<'a> {
             return Ok(Self { rest: input, is_whole: true });
         }
         let rest =
-            input.get(STREAM_HEADER_BYTES..).ok_or_else(|| damaged("the stream header is cut short"))?;
+            input.get(STREAM_HEADER_BYTES..).ok_or_else(|| damaged("the stream header is truncated"))?;
         Ok(Self { rest, is_whole: false })
     }
 
@@ -61,11 +61,11 @@ impl<'a> RawBlocks<'a> {
             return Ok(None);
         }
         let Some((field, after)) = self.rest.split_first_chunk::<4>() else {
-            return Err(damaged("a block length is cut short"));
+            return Err(damaged("a block length is truncated"));
         };
         let length = usize::try_from(i32::from_be_bytes(*field)).unwrap_or(usize::MAX);
         let Some((block, next)) = after.split_at_checked(length) else {
-            return Err(damaged("a block is cut short"));
+            return Err(damaged("a block is truncated"));
         };
         self.rest = next;
         Ok(Some(block))
@@ -120,7 +120,7 @@ impl io::Read for Blocks<'_> {
 fn append_block(block: &[u8], output: &mut Vec<u8>, input: &[u8], limit: usize) -> Result<(), CompressError> {
     let announced = snap::raw::decompress_len(block).map_err(|error| damaged(&error.to_string()))?;
     if announced > block.len().saturating_mul(RATIO_MAX) {
-        return Err(damaged("a block announces more than snappy can hold"));
+        return Err(damaged("a block declares a larger size than snappy can decompress it to"));
     }
     if announced > limit - output.len() {
         return Err(too_large(Compression::Snappy, input, limit));
@@ -131,7 +131,7 @@ fn append_block(block: &[u8], output: &mut Vec<u8>, input: &[u8], limit: usize) 
         .decompress(block, &mut output[start..])
         .map_err(|error| damaged(&error.to_string()))?;
     if written != announced {
-        return Err(damaged("a block holds less than it announces"));
+        return Err(damaged("a block decompresses to fewer bytes than it declares"));
     }
     Ok(())
 }

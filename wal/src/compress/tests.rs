@@ -66,12 +66,12 @@ fn truncated_payloads_and_trailing_bytes_are_corruption() {
         for cut in [1, 2, 5, payload.len() / 2, payload.len() - 1] {
             let cut_short = &payload[..payload.len() - cut];
             let found = decompress(codec, cut_short, &DecompressCaps::default());
-            assert!(matches!(found, Err(CompressError::Damaged { .. })), "{codec:?} less {cut}");
+            assert!(matches!(found, Err(CompressError::Damaged { .. })), "{codec:?} with the last {cut} bytes removed");
         }
         let mut trailed = payload.clone();
         trailed.extend_from_slice(b"tail");
         let found = decompress(codec, &trailed, &DecompressCaps::default());
-        assert!(matches!(found, Err(CompressError::Damaged { .. })), "{codec:?} with a tail");
+        assert!(matches!(found, Err(CompressError::Damaged { .. })), "{codec:?} with trailing bytes");
     }
 }
 
@@ -94,7 +94,7 @@ fn snappy_lengths_are_validated() {
     let raw = [0x80, 0x80, 0x80, 0x32, 0x00, b'x'];
     assert!(matches!(
         decompress(Compression::Snappy, &raw, &caps),
-        Err(CompressError::Damaged { reason, .. }) if reason.contains("announces more")
+        Err(CompressError::Damaged { reason, .. }) if reason.contains("declares a larger size")
     ));
     for length in [-1i32, i32::MAX, 7] {
         let mut framed = compressed(Compression::Snappy, b"")[..16].to_vec();

@@ -18,18 +18,18 @@ const BUFFER_BYTES: usize = 2 << 20;
 /// pages.
 pub const BYTES_MIN: usize = 64 << 10;
 
-/// The copy into the buffer may yield the core after each step of this size.
+/// Number of bytes copied into the buffer between opportunities to yield the core.
 const COPY_STEP_BYTES: usize = 64 << 10;
 
 thread_local! {
     static BUFFER: RefCell<Option<AlignedBuffer>> = const { RefCell::new(None) };
 }
 
-/// For `total` bytes at `position`, returns how many precede the first whole memory page and how many fill
-/// whole pages.
+/// Splits a write of `total` bytes at `position` at memory page boundaries. Returns the number of bytes
+/// before the first whole page, and the number of bytes in whole pages.
 ///
-/// A direct write must not share a page with a buffered one: if Linux finds that page dirty when the direct
-/// write completes, it fails the file's next fdatasync.
+/// An O_DIRECT write must not share a page with a buffered write. If Linux finds that page dirty when the
+/// O_DIRECT write completes, it fails the file's next fdatasync.
 pub fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, usize) {
     let within = (position % page_bytes as u64) as usize;
     let head = (page_bytes - within) % page_bytes;
@@ -145,9 +145,9 @@ mod tests {
                 let (head, direct) = whole_pages(position as u64, total, page);
                 assert!(
                     direct == 0 || ((position + head) % page, direct % page) == (0, 0),
-                    "{page}: {position}"
+                    "page size {page}, position {position}"
                 );
-                assert!(head < page && total - head - direct < page, "{page}: {position}");
+                assert!(head < page && total - head - direct < page, "page size {page}, position {position}");
             }
         }
     }

@@ -40,13 +40,13 @@ use crate::types::TurnNumber;
 /// implementation.
 #[allow(async_fn_in_trait, reason = "used only within one shard")]
 pub trait TurnDevice {
-    /// Performs one WAL write and makes it durable. Returns its number, to be passed to
-    /// `ShardWal::turn_done`. The future must run to completion, because a dropped write may still reach the
-    /// disk later.
+    /// Performs one WAL write and makes it durable. Returns the number of the write, which the caller passes
+    /// to `ShardWal::turn_done`. The future must run to completion, because a dropped write may still reach
+    /// the disk later.
     ///
     /// # Errors
-    /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_passing`] says
-    /// that the write may be retried.
+    /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_passing`] returns
+    /// true, in which case the write may be retried.
     async fn write_turn(&mut self, turn: &TurnWrite) -> Result<TurnNumber, WalError>;
 }
 
@@ -122,7 +122,7 @@ pub trait DiskFile: Send + Sync {
     fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()>;
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Its length in bytes.
+    /// Returns the length of the file in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Makes everything written so far, and the length, durable.
     fn fdatasync(&self) -> io::Result<()>;
@@ -135,8 +135,9 @@ pub trait DiskFile: Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Whether the file may be overwritten unnoticed: it has one name, no other handle and no mapping, and no
-    /// socket still holds one of its pages. Drops its pages from the page cache.
+    /// Returns whether the file can be overwritten without affecting a reader. This requires that it has only
+    /// one hard link, no other handle and no mapping, and that no socket still holds one of its pages. Drops
+    /// the file's pages from the page cache.
     fn is_unused(&self) -> io::Result<bool> {
         Ok(false)
     }
@@ -220,8 +221,8 @@ pub fn create_dirs_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 }
 
 /// Makes the entries of a directory durable, as well as the directory's own entry in its parent. A killed
-/// process may have left entries that are not durable. A power failure would lose them, along with everything
-/// written to those files since.
+/// process may have left entries that are not durable. A power failure would lose those entries, and with
+/// them all data written to their files.
 pub fn settle_names(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     disk.sync_dir(directory)?;
     sync_parent(disk, directory)

@@ -1,7 +1,8 @@
-//! Finds the file that backs a slice of a read-only mapping, so that a socket can send it with `sendfile`.
+//! Finds the file that backs a slice of a read-only mapping, so that a socket can send the slice with
+//! `sendfile`.
 //!
-//! The process has one table of mappings. A lookup never waits for the table's lock. The lock is held briefly
-//! by the thread that maps a file and by the thread that drops the last slice of a mapping, which may be a
+//! The process has one table of mappings. A lookup never waits for the table's lock. A thread holds the lock
+//! briefly when it maps a file or drops the last slice of a mapping. The thread that drops the slice may be a
 //! shard.
 //!
 //! Invariant: a mapping is in the table only while it exists, so an address in the table never points to heap

@@ -40,9 +40,9 @@ use super::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
 
 /// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux).
 const SLICES_PER_WRITE_MAX: usize = 1024;
-/// `RWF_DONTCACHE`, which rustix does not name yet.
+/// `RWF_DONTCACHE`, which rustix does not define yet.
 const PAST_CACHE: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
-/// The `fcntl` command that chooses the signal of a lease, which libc does not name.
+/// The `fcntl` command that selects the signal sent when a file lease is broken. libc does not define it.
 const F_SETSIG: i32 = 10;
 /// Number of bytes that one `madvise` call populates. Limited so that an error or a shutdown is noticed
 /// quickly.
@@ -135,13 +135,15 @@ impl OsFile {
         self.direct.get_or_init(open).as_ref()
     }
 
-    /// Linux grants a write lease only on a file that no other handle or mapping of any process refers to.
+    /// Returns whether this is the only open handle of the file. Tests this by taking a write lease, which
+    /// Linux grants only if no process has another handle or a mapping of the file.
     fn is_open_only_here(&self) -> bool {
         let control = |command: i32, argument: i32| {
             // SAFETY: the descriptor is open, and these commands take a number and touch no memory.
             unsafe { libc::fcntl(self.file.as_raw_fd(), command, argument) == 0 }
         };
-        // A process that opens the file during the lease causes a signal. SIGURG is ignored; SIGIO would be fatal.
+        // If another process opens the file during the lease, this process gets a signal. The default, SIGIO,
+        // would be fatal, whereas SIGURG is ignored.
         control(F_SETSIG, libc::SIGURG)
             && control(libc::F_SETLEASE, libc::F_WRLCK)
             && control(libc::F_SETLEASE, libc::F_UNLCK)
@@ -277,7 +279,9 @@ impl DiskFile for OsFile {
         if metadata.nlink() != 1 || !self.is_open_only_here() {
             return Ok(false);
         }
-        // The kernel keeps the pages that are dirty, and those that `sendfile` has left in a socket.
+        // Ask the kernel to drop the file's pages. It does not drop dirty pages, so sync first. It also keeps
+        // pages that a socket still holds after `sendfile`, so any remaining page means that the file is in
+        // use.
         self.file.sync_data()?;
         rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed)?;
         let len = usize::try_from(metadata.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;

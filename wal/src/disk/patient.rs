@@ -3,8 +3,8 @@
 //!
 //! A failed open has no side effects, so retrying it is safe. A failed write or fsync is returned unchanged.
 //! Intended for helper threads and startup, which may block. This wrapper neither sleeps nor logs. The
-//! underlying disk is expected to log such an error and to delay before returning it, unless another thread
-//! ends the shortage.
+//! underlying disk is expected to log such an error and to wait before returning it. Otherwise the retry loop
+//! spins until another thread frees a descriptor.
 
 use std::io;
 use std::path::Path;

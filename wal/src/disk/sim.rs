@@ -9,7 +9,7 @@
 //! - [`SimDisk::crash_after`] stops the machine at a chosen step, so that a test can crash at every write
 //!   boundary.
 //!
-//! Lock order: the disk's state before a file's.
+//! Lock order: lock the disk's state before the contents of a file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,11 +49,11 @@ pub struct SimFaults {
 /// Number of times each fault was injected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SimCounts {
-    /// Reads failed.
+    /// Reads that failed with EIO.
     pub read_errors: u64,
-    /// Writes failed.
+    /// Writes that failed with EIO.
     pub write_errors: u64,
-    /// Syncs failed.
+    /// Syncs that failed with EIO.
     pub sync_errors: u64,
     /// Calls that failed with EMFILE.
     pub no_descriptors: u64,
@@ -204,7 +204,7 @@ impl SimDisk {
         self.lock().faults = faults;
     }
 
-    /// Returns how often each fault was injected, including on the disks from which crashes derived this one.
+    /// Returns how often each fault was injected, including the faults before earlier crashes of this disk.
     #[must_use]
     pub fn counts(&self) -> SimCounts {
         self.lock().counts
@@ -262,8 +262,9 @@ impl SimDisk {
         disk
     }
 
-    /// Resumes the disk after a crash triggered by [`SimDisk::crash_after`], keeping all writes but syncing
-    /// nothing. This simulates a process crash: a later power failure still loses whatever was never synced.
+    /// Makes the disk usable again after a crash triggered by [`SimDisk::crash_after`]. All writes are kept,
+    /// but none is synced. This simulates a process crash: a later power failure still loses whatever was
+    /// never synced.
     pub fn revive(&self) {
         let mut state = self.lock();
         state.crashed = false;

@@ -24,7 +24,7 @@ pub(super) struct Content {
     /// The durable contents of each sector that has unsynced writes.
     before: BTreeMap<usize, [u8; SECTOR]>,
     durable_len: usize,
-    /// Space is reserved up to here.
+    /// Position up to which disk space is reserved for the file.
     reserved_to: usize,
     mappings: Vec<Weak<SimMapping>>,
 }
@@ -123,7 +123,8 @@ impl Content {
     }
 }
 
-/// Adds zeros as one copy: `Vec::resize` writes byte by byte in a build without optimisation.
+/// Truncates `data` or extends it with zeros. The zeros are appended in one copy, because `Vec::resize`
+/// writes byte by byte in an unoptimized build.
 fn set_len(data: &mut Vec<u8>, len: usize) {
     data.truncate(len);
     data.extend_from_slice(&vec![0; len - data.len()]);
@@ -141,8 +142,8 @@ impl SimFile {
         if self.writable { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EBADF)) }
     }
 
-    /// Performs the write step of an allocation, taking any additional space that the file needs to reach
-    /// `end`.
+    /// Counts an allocation as a write step, and reserves the additional disk space that the file needs to
+    /// reach `end`.
     fn take_space_to(&self, end: u64) -> io::Result<(MutexGuard<'_, State>, usize)> {
         self.check_writable()?;
         let end = to_usize(end)?;
@@ -155,7 +156,7 @@ impl SimFile {
 }
 
 fn to_usize(number: u64) -> io::Result<usize> {
-    // A terabyte in memory is surely a mistake of the caller.
+    // The file is held in memory, so a position of 1 TiB or more must be a bug in the caller.
     usize::try_from(number)
         .ok()
         .filter(|&number| number < 1 << 40)

@@ -24,8 +24,8 @@ fn exercise(disk: &dyn Disk, root: &Path) {
     assert_eq!(file.read_exact_at(&mut read, 4).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     file.fdatasync().unwrap();
     mapping.populate(0..14).unwrap();
-    assert_eq!(mapping.bytes(3..14), b"hello world", "a mapping shows what is written after it was made");
-    assert!(mapping.populate(0..16 << 10).is_err(), "beyond the end is an error, not a SIGBUS");
+    assert_eq!(mapping.bytes(3..14), b"hello world", "a mapping shows bytes that were written after it was created");
+    assert!(mapping.populate(0..16 << 10).is_err(), "populating beyond the end of the file is an error, not a SIGBUS");
 
     // More slices than one system call accepts, ending in the middle of a page.
     let slices: Vec<&[u8]> = (0..3000).map(|number| [&b"abc"[..], b"", b"defgh"][number % 3]).collect();
@@ -154,8 +154,9 @@ fn the_machine_crashes_at_the_step_asked_for() {
     assert_eq!(disk.crash(Survival::SyncedOnly).contents(Path::new("f")).unwrap(), [0u8; 0]);
 }
 
-/// Appends bypassing the page cache while other threads read, through a mapping or also bypassing the cache,
-/// especially from the last, partial page. No reader may ever see bytes other than those written.
+/// Appends to a file, bypassing the page cache, while other threads read it. The readers use a mapping or
+/// also bypass the page cache, and often read the last, partial page. No reader may ever see bytes other than
+/// those written.
 #[test]
 fn readers_see_writes_that_bypass_the_page_cache() {
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -211,19 +212,19 @@ fn readers_see_writes_that_bypass_the_page_cache() {
                 let start = from / BLOCK_BYTES * BLOCK_BYTES;
                 let blocks = &mut buffer.as_mut_bytes()[..(to - start).next_multiple_of(BLOCK_BYTES)];
                 let count = file.read_past_cache_at(blocks, start as u64).unwrap();
-                assert!(count >= to - start, "{from}..{to} of {end} ends after {count} bytes");
+                assert!(count >= to - start, "reading {from}..{to} of {end} written bytes returned only {count} bytes");
                 assert!(
                     blocks[from - start..to - start] == *bytes_at(from, to - from),
-                    "{from}..{to} of {end}"
+                    "uncached read of {from}..{to}, with {end} bytes written"
                 );
             }
             mapping.populate(from..to).unwrap();
             assert!(mapping.resident_bytes(from..to) > 0, "populated pages are resident");
-            assert!(mapping.bytes(from..to) == bytes_at(from, to - from), "{from}..{to} of {end}");
+            assert!(mapping.bytes(from..to) == bytes_at(from, to - from), "mapped read of {from}..{to}, with {end} bytes written");
             if rng.random_bool(0.5) {
                 mapping.release(from..to);
             }
-            assert!(mapping.bytes(from..to) == bytes_at(from, to - from), "{from}..{to} of {end}, again");
+            assert!(mapping.bytes(from..to) == bytes_at(from, to - from), "second mapped read of {from}..{to}, with {end} bytes written");
         }
     };
     std::thread::scope(|threads| {

@@ -4,9 +4,9 @@
 //! A [`TurnWriter`] belongs to the shard's WAL task and runs on its executor. That task must never be
 //! cancelled, because a dropped write may still reach the disk later.
 //!
-//! Two alternatives were measured with `examples/turn_cost.rs` (Linux 6.18, ext4, 4 KiB writes, CPU time of
-//! the whole machine). The disk has a volatile cache and no FUA, so the kernel issues a write and a flush in
-//! every variant:
+//! This approach and two alternatives were measured with `examples/turn_cost.rs` (Linux 6.18, ext4, 4 KiB
+//! writes, CPU time of the whole machine). The disk has a volatile cache and no FUA, so the kernel issues a
+//! write and a flush in every variant:
 //!
 //! | | idle machine | all cores busy with other work |
 //! |---|---|---|
@@ -15,17 +15,17 @@
 //! | write and fdatasync on a blocking thread | 80–100 µs of CPU, 145–165 µs per write | 150–230 µs per write |
 //!
 //! The flush of an O_DSYNC write waits for a kernel worker to be scheduled. On a busy core that takes a whole
-//! time slice, so the latency is unpredictable. A dedicated thread did not improve the broker as a whole:
-//! 3.8–4.05 versus 3.3–3.6 µs of CPU per message at full load, and 56 versus 59 µs at 20,000 messages per
-//! second.
+//! time slice, so the latency is unpredictable. A dedicated thread did not improve the broker as a whole. At
+//! full load, the broker used 3.8–4.05 µs of CPU per message with the thread and 3.3–3.6 µs without it. At
+//! 20,000 messages per second, it used 56 µs with the thread and 59 µs without it.
 //!
 //! Errors are fatal (core/docs/design.md, decision 7). The state after a failed write or fdatasync is
 //! unknown, and a retry cannot establish it, so the caller logs the error and aborts the process. Two errors
-//! are transient, and the same WAL write is retried after them ([`WalError::is_passing`]): no file descriptor
-//! is available, or the disk is full. The blocks were already written when the segment was prepared, so ext4
-//! and XFS always have space for them, but a copy-on-write file system may not. In tests on btrfs, on a btrfs
-//! snapshot and on XFS with a reflinked copy (Linux 6.18), a full disk always failed the write, without side
-//! effects, and never the fdatasync.
+//! are transient: no file descriptor is available, or the disk is full. After either, the same WAL write is
+//! retried ([`WalError::is_passing`]). A segment's blocks are written once when the segment is prepared, so
+//! on ext4 and XFS a WAL write needs no new space. On a copy-on-write file system it may. A full disk was
+//! tested on btrfs, on a btrfs snapshot and on XFS with a reflinked copy (Linux 6.18). It was always the
+//! write that failed, without side effects, and never the fdatasync.
 
 use std::io;
 use std::path::Path;
@@ -48,7 +48,8 @@ const POOLED_BLOCKS_MAX: usize = 16;
 pub struct TurnWriter<P> {
     /// Yields to other tasks between the steps of a long copy.
     pause: P,
-    /// The open slot and its file. A write to another slot closes the file, which happens once per segment.
+    /// The number and the open file of the slot (WAL segment file) that was last written. A write to another
+    /// slot closes the file, which happens once per segment.
     open: Option<(u32, DmaFile)>,
     /// Reusable buffers, indexed by their number of blocks minus one.
     pool: [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX],

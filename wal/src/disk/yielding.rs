@@ -1,7 +1,8 @@
-//! Lets a helper thread give its core to waiting threads in the middle of a long write.
+//! Lets a helper thread yield its core to waiting threads in the middle of a long write.
 //!
-//! Write-behind computes for about 0.7 ms per MiB. Linux lets a thread finish its time slice, so a shard or a
-//! client that wakes on the same core waits that long. The state is per thread.
+//! Write-behind uses about 0.7 ms of CPU per MiB. Linux lets a thread finish its time slice, so without a
+//! yield, a shard or a client that wakes on the same core would wait that long. Each thread has its own yield
+//! state.
 //!
 //! Invariant: a thread spends at most half of its time in yields, so a busy core cannot starve write-behind.
 
@@ -15,7 +16,7 @@ thread_local! {
     static NEXT_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Yields the core, unless the thread has run for less time than its previous yield took.
+/// Yields the core, unless the time since the previous yield is shorter than that yield's duration.
 pub(super) fn yield_core() {
     yield_if_due(Instant::now, std::thread::yield_now);
 }

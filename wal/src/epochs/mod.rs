@@ -121,9 +121,9 @@ impl EpochTable {
     /// Returns the result of OffsetForLeaderEpoch: the largest epoch not above `epoch`, and the offset after
     /// its last record.
     ///
-    /// For the newest epoch, the offset is the log end offset. For a later epoch, the result is (−1, −1),
-    /// meaning unknown. For an epoch before the oldest, whose records have all been deleted, the result is
-    /// the requested epoch and the start offset of the oldest. This matches
+    /// If `epoch` is the newest epoch, the offset is the log end offset. If it is newer than that, the result
+    /// is (−1, −1), meaning unknown. If it is older than every epoch in the table, its records have all been
+    /// deleted, and the result is `epoch` with the start offset of the oldest entry. This matches Kafka's
     /// `LeaderEpochFileCache.endOffsetFor`.
     #[must_use]
     pub fn end_offset_for(

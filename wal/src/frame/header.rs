@@ -1,4 +1,4 @@
-//! The header of one frame, and what its checksum covers. Pure.
+//! The header of a WAL frame, and the frame's checksum. Pure.
 
 use zerocopy::little_endian::{I64, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -19,17 +19,18 @@ pub enum FrameKind {
     State = 3,
     /// The group was removed; all its earlier frames are obsolete.
     Removed = 4,
-    /// The flush points of all groups.
+    /// A checkpoint: for each Raft group, the point up to which its partition files are durable.
     Checkpoint = 5,
     /// Nothing follows in this segment.
     End = 6,
-    /// Written when nothing else was pending. Marks an idle or stopped shard.
+    /// Written when no other frame is pending, to mark that the shard is idle or has stopped.
     Close = 7,
-    /// The first frame of a segment opened by recovery. Lists the earlier segments that are valid, and up to
-    /// which position.
+    /// The first frame of the segment that is started after recovery. Lists the earlier valid segments, and
+    /// the end of the valid data in each.
     Opened = 8,
-    /// An entry whose batch was written directly to its partition file. The frame holds only the two ends of
-    /// the batch. Truncates the group's Raft log from its index on.
+    /// An entry whose batch was written directly to its partition file. The frame holds only the bytes at the
+    /// start and the end of the batch that do not fill whole blocks. Truncates the group's Raft log from its
+    /// index on.
     Placed = 9,
     /// A copy of a `Placed` frame from a segment that is to be recycled. Truncates nothing.
     PlacedAgain = 10,
@@ -66,16 +67,16 @@ pub struct FrameInfo {
     pub term: Term,
     /// Index of the entry.
     pub index: RaftIndex,
-    /// As [`crate::entry::LogEntry::base_offset`].
+    /// Same as [`crate::entry::LogEntry::base_offset`].
     pub base_offset: KafkaOffset,
     /// The group's commit index when the frame was created.
     pub commit: RaftIndex,
-    /// Bytes of the payload.
+    /// Size of the payload in bytes.
     pub len: u32,
 }
 
 impl FrameInfo {
-    /// A frame without group or entry.
+    /// Creates the header fields of a frame that belongs to no Raft group and holds no entry.
     #[must_use]
     pub fn bare(kind: FrameKind, len: u32) -> Self {
         Self {
@@ -106,7 +107,8 @@ impl FrameInfo {
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct FrameHeader {
-    /// Seeded CRC-32C of what follows, and of the payload (its first 61 bytes, if it is a batch).
+    /// Seeded CRC-32C of the remaining header fields and the payload. If the payload is a batch, only its
+    /// first 61 bytes are included.
     crc: U32,
     len: U32,
     group: U64,
@@ -119,12 +121,12 @@ pub struct FrameHeader {
     reserved: [u8; 6],
 }
 
-/// Bytes of a frame header.
+/// Size of a frame header in bytes.
 pub const FRAME_HEADER: usize = size_of::<FrameHeader>();
 const _: () = assert!(FRAME_HEADER == 56);
 
 impl FrameHeader {
-    /// A frame's header, checksum included.
+    /// Creates a frame header, including its checksum.
     #[must_use]
     pub fn new(seed: u32, info: &FrameInfo, payload: &[u8]) -> Self {
         assert_eq!(info.len as usize, payload.len(), "the header states the payload's length");

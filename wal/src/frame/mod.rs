@@ -1,5 +1,6 @@
-//! The on-disk format of the shard WAL: segment header, turn header and frame. A *turn* is one WAL write.
-//! Pure layouts and checksums; little-endian.
+//! The on-disk format of the shard WAL: segment header, turn header and frame. A *turn* is one WAL write. A
+//! *slot* is a file that holds one WAL segment at a time, and is reused for later segments. This module
+//! contains only layouts and checksums. All numbers are little-endian.
 //!
 //! ```text
 //! segment   | header block, 4 KiB | turn | turn | … | turn with an end frame | unused |
@@ -7,12 +8,14 @@
 //! frame     | frame header | payload |
 //! ```
 //!
-//! Every checksum in a segment is seeded with the directory id, the shard and the segment's sequence number,
-//! so that data left by an earlier use of the slot never verifies (core/docs/safety.md, rules 1 to 3).
+//! Every checksum in a segment is seeded with the directory id, the shard and the segment's sequence number.
+//! Data left by an earlier use of the slot therefore always fails verification (core/docs/safety.md, rules 1
+//! to 3).
 //!
-//! A frame's checksum covers its header and its payload. For a record batch it covers only the first 61
-//! bytes, which include the batch's own CRC-32C over the rest. A torn write can combine a new frame header
-//! with an old, self-consistent batch, and covering these 61 bytes is enough to detect that (rule 2).
+//! A frame's checksum covers its header and its payload. If the payload is a record batch, the checksum
+//! covers only the first 61 bytes of it, which include the batch's own CRC-32C over the rest. A torn write
+//! can combine a new frame header with an old, self-consistent batch. Covering these 61 bytes is enough to
+//! detect that (rule 2).
 
 use zerocopy::little_endian::{I32, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -29,16 +32,16 @@ pub use payload::{
     encode_checkpoint, encode_opened, encode_state,
 };
 
-/// The unit of WAL writes: the alignment of position and length that O_DIRECT requires, and the padding unit
-/// of rule 1.
+/// Block size of the WAL in bytes. O_DIRECT requires positions and lengths to be aligned to it, and every WAL
+/// write is padded to a multiple of it (rule 1).
 pub const BLOCK: usize = 4096;
 /// Position of the first WAL write in a segment.
 pub const FIRST_TURN: u64 = BLOCK as u64;
-/// Bytes of a record batch that the frame checksum covers: the whole v2 batch header.
+/// Number of leading bytes of a record batch that the frame checksum covers: the whole v2 batch header.
 pub const BATCH_HEADER: usize = 61;
 /// The newest supported segment format. Newer formats are rejected (rule 25).
 pub const FORMAT_VERSION: u32 = 2;
-/// The format of segments without directly written batches. Earlier releases can read it too.
+/// The format version of segments without directly written batches. Earlier releases can read it too.
 const WITHOUT_PLACES: u32 = 1;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"chronWAL";
@@ -59,8 +62,8 @@ pub struct WalIdentity {
 impl WalIdentity {
     /// Returns the seed for the checksums of a segment.
     ///
-    /// A CRC distinguishes any two inputs that differ only within 32 bits, so the segments of a shard have
-    /// distinct seeds for the first four billion sequence numbers.
+    /// The segments of a shard have distinct seeds for the first four billion sequence numbers, because a CRC
+    /// distinguishes any two inputs that differ only within 32 consecutive bits.
     #[must_use]
     pub fn seed(&self, sequence: WalSeq) -> u32 {
         let crc = crc32c::crc32c(&self.directory);
@@ -74,7 +77,7 @@ impl WalIdentity {
 #[repr(C)]
 pub struct SegmentHeader {
     magic: [u8; 8],
-    /// CRC-32C of what follows.
+    /// CRC-32C of the remaining header fields.
     crc: U32,
     version: U32,
     sequence: U64,
@@ -93,7 +96,7 @@ const _: () = assert!(size_of::<SegmentHeader>() == 64);
 pub enum HeaderFault {
     /// All zeros: the segment's preparation never finished.
     Blank,
-    /// Neither blank nor a header that verifies.
+    /// The block is not blank, and its magic or checksum is wrong.
     Damaged,
     /// The format is newer than this program supports.
     Version(u32),
@@ -189,7 +192,7 @@ impl SegmentHeader {
 #[repr(C)]
 pub struct TurnHeader {
     magic: U32,
-    /// Seeded CRC-32C of what follows.
+    /// Seeded CRC-32C of the remaining header fields.
     crc: U32,
     turn: U64,
     durable: U64,
@@ -201,7 +204,7 @@ pub struct TurnHeader {
     reserved: U32,
 }
 
-/// Bytes of a turn header.
+/// Size in bytes of the header of a WAL write.
 pub const TURN_HEADER: usize = size_of::<TurnHeader>();
 const _: () = assert!(TURN_HEADER == 48);
 
@@ -213,7 +216,7 @@ pub struct TurnInfo {
     /// The newest WAL write known to be durable when this one was created. Never older than the preceding
     /// write.
     pub durable: TurnNumber,
-    /// Bytes of all frames.
+    /// Total size of all frames in bytes.
     pub body_len: u32,
     /// Number of frames.
     pub frames: u32,
@@ -254,7 +257,8 @@ impl TurnHeader {
         header
     }
 
-    /// Reads and verifies a turn header. Returns `None` unless it is valid and belongs to this segment.
+    /// Reads and verifies the header of a WAL write. Returns `None` unless it is valid and belongs to this
+    /// segment.
     #[must_use]
     pub fn read(block: &[u8], seed: u32, sequence: WalSeq) -> Option<TurnInfo> {
         let (header, _) = TurnHeader::read_from_prefix(block).ok()?;
@@ -270,7 +274,8 @@ impl TurnHeader {
         })
     }
 
-    /// Returns the unverified sequence number in a block that starts with the magic of a turn header.
+    /// Returns the segment sequence number from the header of a WAL write, without verifying the checksum.
+    /// Returns `None` if the block does not start with that header's magic.
     #[must_use]
     pub fn claimed_sequence(block: &[u8]) -> Option<WalSeq> {
         let (header, _) = TurnHeader::read_from_prefix(block).ok()?;

@@ -1,5 +1,5 @@
-//! Payloads of the frames that do not hold a whole entry: group state, checkpoint, opened segments and
-//! directly written batches. Pure; little-endian.
+//! Payloads of the frames that do not hold a whole entry: a Raft group's state, a checkpoint, the segment
+//! list of an `Opened` frame, and a directly written batch. Pure. All numbers are little-endian.
 //!
 //! The frame's checksum is verified before a payload is decoded, but the decoders still check every length.
 
@@ -14,9 +14,9 @@ use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalSeq};
 #[error("the payload of a WAL frame ends early or has bytes left over")]
 pub struct PayloadError;
 
-/// Bytes of one group in a checkpoint.
+/// Encoded size in bytes of one Raft group's entry in a checkpoint.
 const CHECKPOINT_GROUP: usize = 48;
-/// Bytes of one segment in an opened frame.
+/// Encoded size in bytes of one segment entry in an `Opened` frame.
 const OPENED_SEGMENT: usize = 16;
 
 struct Reader<'a>(&'a [u8]);
@@ -136,16 +136,16 @@ pub fn decode_checkpoint(payload: &[u8]) -> Result<Vec<(RaftGroupId, FlushPoint)
     Ok(points)
 }
 
-/// How far recovery accepted a segment.
+/// The end of the valid data that recovery found in a WAL segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenedSegment {
-    /// The segment.
+    /// The segment's sequence number.
     pub sequence: WalSeq,
     /// Position after the segment's last valid WAL write.
     pub end: u64,
 }
 
-/// Encodes the segment list of an opened frame: 16 bytes per segment.
+/// Encodes the payload of an `Opened` frame: a list of WAL segments, 16 bytes each.
 #[must_use]
 pub fn encode_opened(segments: &[OpenedSegment]) -> Bytes {
     let mut out = Vec::with_capacity(segments.len() * OPENED_SEGMENT);
@@ -182,8 +182,8 @@ pub struct PlacedBatch<'a> {
 }
 
 impl<'a> PlacedBatch<'a> {
-    /// Encodes the payload: segment base, position and length of the batch, then the directory name with a
-    /// u64 length, then the two ends.
+    /// Encodes the payload: the segment's base offset, the position and length of the batch, the directory
+    /// name with a u64 length, and finally the first and last bytes of the batch.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (head, tail) = self.ends;

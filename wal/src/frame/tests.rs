@@ -87,13 +87,13 @@ fn invalid_segment_headers_report_the_fault() {
 #[test]
 fn frame_header_does_not_verify_with_a_different_valid_batch() {
     let (new, old) = (batch(1000, 2, b"new"), batch(900, 2, b"new"));
-    assert_eq!(new[61..], old[61..], "they differ in nothing that Kafka's CRC covers");
+    assert_eq!(new[61..], old[61..], "the batches are identical in the bytes that Kafka's CRC covers");
     assert_eq!(new[12..], old[12..]);
     let info = entry_info(EntryKind::Batch, &new);
     let header = FrameHeader::new(1, &info, &new);
     assert!(header.verifies(1, &info, &new));
     assert!(!header.verifies(1, &info, &old));
-    assert!(!header.verifies(2, &info, &new), "another segment's seed");
+    assert!(!header.verifies(2, &info, &new), "the frame must not verify with another segment's seed");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn direct_write_payload_round_trips_and_invalid_ones_are_rejected() {
         let payload = PlacedBatch { directory, ..batch.clone() }.encode();
         assert_eq!(PlacedBatch::decode(&payload), Err(PayloadError), "{directory}");
     }
-    // Too short for a whole block between its ends.
+    // This batch is too short to contain a whole block after its header.
     let short = Place { len: 3_000, ..place };
     let payload = PlacedBatch { place: short, ends: (&[0; 3_000], &[]), ..batch }.encode();
     assert_eq!(PlacedBatch::decode(&payload), Err(PayloadError));

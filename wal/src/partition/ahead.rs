@@ -21,26 +21,26 @@ use crate::placing::{Ground, PlacedBehind, PlacedFile};
 
 impl PartitionLog {
     /// Records which batches beyond the end of the segment were written directly. The next append writes only
-    /// the gaps between them, and does not close the segment before the last of them.
+    /// the gaps between these batches, and does not roll the segment until it has appended the last of them.
     pub fn set_placed(&mut self, placed: PlacedBehind) {
         self.placed = placed;
     }
 
-    /// Sets whether a new segment reuses a file from the segment pool. The stale part of such a file counts
-    /// as preallocated: the caller must release it with [`Self::give_back_ahead`] when large batches stop
-    /// arriving.
+    /// Sets whether a new segment reuses a file from the segment pool. The part of such a file that still
+    /// holds old data counts as preallocated space. The caller must release that space with
+    /// [`Self::give_back_ahead`] when large batches stop arriving.
     pub fn set_uses_pool(&mut self, uses_pool: bool) {
         self.uses_pool = uses_pool;
     }
 
-    /// Whether bytes of a deleted segment follow the batches of the active one.
+    /// Whether the active segment's file still holds bytes of a deleted segment after its last batch.
     #[must_use]
     pub fn has_stale_bytes(&self) -> bool {
         self.segments.back().is_some_and(|active| active.files.stale_to() > active.shape.log_bytes)
     }
 
-    /// Whether the pending job, which must have finished running, started a segment in a file from the
-    /// segment pool.
+    /// Whether the pending job started a segment in a file from the segment pool. Call this only after the
+    /// job has finished running.
     #[must_use]
     pub fn has_taken_from_pool(&self) -> bool {
         let Some(Pending::Append { segments, .. }) = &self.pending else { return false };

@@ -2,8 +2,8 @@
 //! for compaction, in a job. [`AppendJob::run`] executes the plan on a helper thread.
 //!
 //! A plan takes effect in [`super::PartitionLog`] only after its job has succeeded. A job that failed for
-//! lack of space has therefore changed nothing: its bytes lie beyond the end that readers see, and are
-//! written again.
+//! lack of space has therefore changed nothing. Any bytes that it wrote are beyond the end that readers see,
+//! and the retry overwrites them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,13 +25,14 @@ use crate::placing::PlacedBehind;
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex};
 
-/// Kafka stores offsets relative to a segment's base in 31 bits, and its tools reject a segment that spans
-/// more.
+/// Maximum number of offsets in a segment. Kafka stores offsets relative to a segment's base in 31 bits, and
+/// its tools reject a segment that spans more.
 pub(super) const OFFSET_SPAN_MAX: i64 = i32::MAX as i64;
 /// Size of an entry in Kafka's time index. `segment.index.bytes` is measured in these entries, so that it has
 /// the same effect as in Kafka.
 pub(super) const KAFKA_INDEX_ENTRY_BYTES: u64 = 12;
-/// Maximum number of empty entries held back for an empty batch that may represent them.
+/// Maximum number of empty entries that are held back instead of being written. If an empty batch follows
+/// them, it represents them, so they need not be stored.
 const HELD_MAX: usize = 65_536;
 
 /// Producer state as of an offset, in Kafka's snapshot format, to be kept as `<offset>.snapshot`.
@@ -43,7 +44,7 @@ pub struct ProducerSnapshot {
     pub bytes: Bytes,
 }
 
-/// One segment as the plan changes it.
+/// The planned changes to one segment.
 pub(super) struct PlannedSegment {
     pub(super) files: Arc<SegmentFiles>,
     pub(super) created: bool,
@@ -68,10 +69,10 @@ pub(super) struct Plan<'a> {
     /// Whether the roll policy applies. A segment written by compaction instead ends where the segments that
     /// it replaces end.
     pub(super) may_roll: bool,
-    /// Trailing empty entries of one term that are held back, because an empty batch that follows would
-    /// represent them.
+    /// Empty entries at the end of the plan, all of one term, that have not been written yet. If an empty
+    /// batch follows, it represents them and they are never stored.
     pub(super) held: Vec<LogEntry>,
-    /// Batches whose middle part was written directly to the active segment, in index order.
+    /// Batches whose whole blocks were already written directly to the active segment, in index order.
     pub(super) placed: PlacedBehind,
     /// Whether blocks are preallocated beyond the end of `segments[0]`.
     pub(super) is_allocated_ahead: bool,
@@ -121,7 +122,7 @@ impl Plan<'_> {
         self.continues = true;
     }
 
-    /// Adds one entry, after a roll when one is due.
+    /// Adds one entry to the plan. Rolls the segment first if the roll policy requires it.
     pub(super) fn add(
         &mut self,
         entry: &LogEntry,
@@ -178,8 +179,8 @@ impl Plan<'_> {
         is_without_records && self.held.first().is_some_and(follows)
     }
 
-    /// Leaves the held entries to the next job, which can see what follows them, unless this job has nothing
-    /// else to write.
+    /// Leaves the held entries to the next job, which can see whether an empty batch follows them. If this
+    /// job has nothing else to write, it keeps and writes them.
     pub(super) fn leave_held(&mut self, written: RaftIndex) {
         if self.active().shape.last_index > written {
             self.held.clear();
@@ -198,14 +199,14 @@ impl Plan<'_> {
         self.segments.last_mut().expect("a plan has a segment")
     }
 
-    /// Implements Kafka's `LogSegment.shouldRoll`, plus one more case: a log start entry that deletes every
-    /// batch of the segment starts a new segment. This happens identically on every replica, and allows the
-    /// old segment to be removed.
+    /// Returns whether to roll the segment before this entry. Implements Kafka's `LogSegment.shouldRoll`,
+    /// plus one more case: a log start entry that deletes every batch of the segment starts a new segment.
+    /// This happens identically on every replica, and allows the old segment to be removed.
     fn must_roll(&mut self, entry: &LogEntry) -> bool {
         let (policy, limits, wall_ms) = (self.policy, self.limits, self.wall_ms);
         let shape = self.active().shape;
-        // Never roll before the last directly written batch, because it is valid only in this segment
-        // (core/docs/large-batches.md).
+        // Do not roll until all directly written batches have been appended, because their bytes are already
+        // in this segment's file (core/docs/large-batches.md).
         let is_behind = self.placed.end > shape.log_bytes;
         if is_behind && !is_planted(Bug::PlacedLeftBehind) {
             return false;
@@ -343,7 +344,7 @@ impl Plan<'_> {
     }
 }
 
-/// The index entry for a batch that is appended to a segment of this shape.
+/// Returns the index entry for a batch that is appended to the segment that `shape` describes.
 pub(super) fn index_entry(shape: &Shape, index: RaftIndex, offset: KafkaOffset) -> IndexEntry {
     IndexEntry {
         position: shape.log_bytes,
@@ -354,7 +355,7 @@ pub(super) fn index_entry(shape: &Shape, index: RaftIndex, offset: KafkaOffset) 
     }
 }
 
-/// The offset in a log start entry.
+/// Returns the new log start offset if this is a log start entry.
 fn log_start_of(entry: &LogEntry) -> Option<KafkaOffset> {
     entry.payload_offset().filter(|_| entry.kind == EntryKind::LogStart)
 }

@@ -19,17 +19,19 @@ use crate::planted::{Bug, is_planted};
 use crate::types::KafkaOffset;
 
 /// Minimum size of a write that bypasses the page cache. Such writes go to the disk immediately and
-/// individually, while the cached writes of a quiet partition are merged until the next sync.
+/// individually, whereas the page cache merges the small writes of a low-traffic partition until the next
+/// sync.
 const WRITE_PAST_BYTES_MIN: u64 = 256 << 10;
 
-/// Bytes for one segment's files.
+/// The bytes to write to the three files of one segment.
 #[derive(Default)]
 pub(super) struct SegmentWrite {
     pub(super) log_at: u64,
     pub(super) log: Vec<Bytes>,
     /// The ranges of `log` that were already written directly, in order. Each lies within one batch.
     pub(super) in_place: Vec<Range<u64>>,
-    /// Whether the file ends after this write, which releases the preallocated blocks beyond it.
+    /// Whether to truncate the `.log` file at the end of this write, which releases the preallocated blocks
+    /// beyond it.
     pub(super) cuts_log: bool,
     pub(super) index_at: u64,
     pub(super) index: Vec<u8>,
@@ -134,8 +136,8 @@ impl AppendJob {
 
     /// Truncates a closed segment's `.log` file after its last batch.
     ///
-    /// ORDER: all valid data of a closed segment lies before its end. Any data beyond the end was replaced,
-    /// and the replacement is durable.
+    /// ORDER: the truncation removes no valid data. Any directly written data beyond the last batch belongs
+    /// to entries that were replaced, and the entries that replaced them are durable.
     fn cut(&self, disk: &dyn Disk, files: &SegmentFiles, write: &SegmentWrite) -> Result<(), FilesError> {
         let (at, bytes) = write.extent(Part::Log);
         let file = self.cache.writer(disk, files, Part::Log);
@@ -165,11 +167,12 @@ impl AppendJob {
         .map_err(failed)
     }
 
-    /// Writes the batches. In a file with stale bytes, zeros are written after them.
+    /// Writes the batches. In a file from the segment pool that still holds stale bytes, also writes zeros
+    /// after the last batch to mark the end.
     ///
-    /// ORDER: a header is written only once the zeros after its batch are durable (core/docs/safety.md, rule
-    /// 34). For a directly written batch they already are. Otherwise, the first batch's length field stays
-    /// zero until everything else is synced.
+    /// ORDER: a batch header is written only once the zeros after that batch are durable
+    /// (core/docs/safety.md, rule 34). For a directly written batch, the zeros are already durable. For other
+    /// batches, the length field of the first batch stays zero until everything else is synced.
     fn write_batches(
         &self,
         file: &dyn DiskFile,

@@ -116,7 +116,7 @@ impl FileCache {
         self.pool.bytes()
     }
 
-    /// Evicts the least recently used half of the cache, to free descriptors for other work.
+    /// Evicts the least recently used half of the cache, to free file descriptors for other work.
     pub fn make_room(&self) {
         let mut state = self.lock();
         let half = state.cost / 2;
@@ -180,8 +180,8 @@ impl FileCache {
         Ok(file)
     }
 
-    /// Returns a mapping that covers at least the first `bytes` of the `.log` file. With `growing`, a new
-    /// mapping extends further.
+    /// Returns a mapping that covers at least the first `bytes` of the `.log` file. If `growing` is set, a
+    /// new mapping also extends beyond that, so that it covers later appends.
     pub(super) fn map(
         &self,
         disk: &dyn Disk,
@@ -204,8 +204,8 @@ impl FileCache {
         Ok(map)
     }
 
-    /// Wraps a mapping without caching it. Its idle pages count toward the same limit as those of cached
-    /// mappings.
+    /// Wraps a mapping in a `MappedLog` without caching it. Its idle windows count toward the same node-wide
+    /// limit as those of cached mappings.
     pub(super) fn watch(&self, map: Arc<dyn Mapping>) -> Arc<MappedLog> {
         MappedLog::new(map, &self.idle)
     }

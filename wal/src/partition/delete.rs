@@ -15,13 +15,14 @@ use crate::disk::Disk;
 pub struct SweepReport {
     /// Directories that were removed because their partitions had been deleted before the last shutdown.
     pub removed: Vec<PathBuf>,
-    /// The new paths of directories that the metadata does not know. chronik never deletes them.
+    /// The paths to which directories of partitions that are not in the cluster metadata were renamed.
+    /// chronik never deletes these directories.
     pub stray: Vec<PathBuf>,
 }
 
 impl PartitionLog {
     /// Returns a job that deletes the partition by durably renaming its directory, so that a new partition
-    /// with the same name does not find it. The job's result is the path to remove with
+    /// with the same name does not find the old files. The job's result is the path to remove with
     /// [`FileJob::remove_directory`] after `file.delete.delay.ms`.
     ///
     /// # Panics
@@ -79,8 +80,8 @@ pub fn sweep(
     Ok(report)
 }
 
-/// Returns the path `<name>.<topic id>-stray`, with a number added if it is taken and the name shortened if
-/// it is too long.
+/// Returns the path `<name>.<topic id>-stray`. Shortens a name that is too long, and adds a number if the
+/// path already exists.
 fn free_name(disk: &dyn Disk, data_dir: &Path, name: &str, id: &str) -> Result<PathBuf, FilesError> {
     let short: String = name.chars().take(200).collect();
     let mut number = 0_u32;

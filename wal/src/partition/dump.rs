@@ -24,8 +24,8 @@ fn begins_blank(file: &dyn DiskFile, position: u64) -> std::io::Result<bool> {
 /// producer, codec, size and whether the checksum is valid. If requested, the batch's records follow. Memory
 /// use is bounded by one batch.
 ///
-/// A wrong checksum is reported in the batch's line, and the dump continues. The dump ends with an error
-/// where the chain of batches breaks.
+/// A wrong checksum is reported in the batch's line, and the dump continues. An invalid batch header ends the
+/// dump with an error, because the next batch cannot be located.
 ///
 /// # Errors
 /// [`FilesError::Damaged`] if no batch begins at the expected position; any error from the disk or the

@@ -89,7 +89,7 @@ impl FilesError {
         matches!(self, Self::Read { source, .. } if lacks_descriptor(source))
     }
 
-    /// An error of a call that changes the disk.
+    /// Converts the I/O error of a call that modifies the disk.
     pub(super) fn write(path: &Path, doing: &'static str, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoSpace { path: path.into() },
@@ -97,7 +97,7 @@ impl FilesError {
         }
     }
 
-    /// An error of a call that only reads.
+    /// Converts the I/O error of a call that only reads.
     pub(super) fn read(path: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::NotFound => Self::Gone { path: path.into() },

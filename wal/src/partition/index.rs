@@ -148,7 +148,7 @@ impl IndexReader {
         Ok(self.origin.decode(&bytes))
     }
 
-    /// Returns the number of leading entries that satisfy `before`, and the last of them. Once `before` is
+    /// Returns the number of leading entries that satisfy `before`, and the last such entry. Once `before` is
     /// false for an entry, it must be false for all later ones. A corrupt entry counts as not satisfying
     /// `before`. The caller then scans the `.log` file from an earlier entry, which is slower but still
     /// correct.

@@ -124,8 +124,8 @@ impl FileJob {
             }
             Work::Unlink(paths) => FileDone::Unlinked(unlink_all(patient, &paths)),
             Work::Delete { cache, segments, topic_id, from, to } => {
-                // A partition without files has no directory. A directory with its name may belong to a newer
-                // partition.
+                // A partition without files has no directory, so a directory with this name may belong to a
+                // newer partition. Check the topic id.
                 let own = topic_id_in(patient, &from).is_some_and(|id| id == topic_id_text(topic_id));
                 let moved = if own { move_directory(patient, &from, to) } else { Ok(None) };
                 segments.iter().for_each(|files| cache.forget(files));
@@ -242,7 +242,7 @@ impl SnapshotJob {
 /// unlinked later.
 pub(super) struct DropJob {
     pub(super) cache: Arc<FileCache>,
-    /// Oldest first, so that a crash leaves no gap in the partition log.
+    /// The dropped segments, oldest first, so that a crash leaves no gap in the partition log.
     pub(super) segments: Vec<Arc<SegmentFiles>>,
     pub(super) snapshots: Vec<PathBuf>,
 }

@@ -1,15 +1,16 @@
 //! A memory-mapped `.log` file, and the limit on how much of all such mappings stays resident in this
 //! process.
 //!
-//! A reader holds the range that it reads ([`Held`]). A window without a holder is *idle*. It stays mapped
-//! for a while, because small reads often return to the same position. The node keeps at most
-//! [`IDLE_WINDOWS_MAX`] idle windows, and unmaps the one that has been idle longest. Unmapping only drops
-//! this process's page table entries; the bytes stay in the page cache. Reading a long backlog therefore
-//! grows the process's resident memory by some megabytes, not by the size of the backlog.
+//! Each mapping is divided into *windows* of 1 MiB. A reader holds the windows of the range that it reads
+//! ([`Held`]). A window without a holder is *idle*. It stays mapped for a while, because small reads often
+//! return to the same position. The node keeps at most [`IDLE_WINDOWS_MAX`] idle windows, and unmaps the one
+//! that has been idle longest. Unmapping only drops this process's page table entries; the bytes stay in the
+//! page cache. Reading a long backlog therefore grows the process's resident memory by some megabytes, not by
+//! the size of the backlog.
 //!
 //! Used by helper threads, and by shards when they drop the last slice of a response. The cost is one atomic
-//! counter per 1 MiB window, a short lock when a window becomes idle, and a system call when that exceeds the
-//! limit.
+//! counter per window, a short lock when a window becomes idle, and a system call when the number of idle
+//! windows exceeds the limit.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -86,7 +87,7 @@ impl MappedLog {
     }
 
     /// Unmaps a window that has left the idle queue, unless a reader holds it again. A reader that acquires
-    /// it concurrently can still read it, because the pages are loaded again on access.
+    /// the window concurrently can still read it, because the pages are loaded again on access.
     fn leave(&self, window: usize) {
         if self.holders[window].fetch_and(!QUEUED, Ordering::AcqRel) == QUEUED {
             let start = window * WINDOW_BYTES;
@@ -104,13 +105,13 @@ pub(super) struct Held {
 impl Held {
     /// Brings a held part of the file into memory. Blocks.
     pub(super) fn populate(&self, range: Range<usize>) -> std::io::Result<()> {
-        assert!(self.range.start <= range.start && range.end <= self.range.end, "what is brought in is held");
+        assert!(self.range.start <= range.start && range.end <= self.range.end, "the range to load is within the held range");
         self.log.map.populate(range)
     }
 
     /// Returns bytes from the held range.
     pub(super) fn bytes(&self, range: Range<usize>) -> &[u8] {
-        assert!(self.range.start <= range.start && range.end <= self.range.end, "what is read is held");
+        assert!(self.range.start <= range.start && range.end <= self.range.end, "the range to read is within the held range");
         self.log.map.bytes(range)
     }
 }
@@ -227,7 +228,7 @@ mod tests {
         for number in 1..=IDLE_WINDOWS_MAX {
             drop(log.hold(number * WINDOW_BYTES..number * WINDOW_BYTES + 1));
         }
-        assert!(noting.released.lock().unwrap().is_empty(), "the first in the queue is held");
+        assert!(noting.released.lock().unwrap().is_empty(), "the oldest idle window is held again, so it is not released");
         drop(held);
         assert_eq!(
             noting.released.lock().unwrap().len(),

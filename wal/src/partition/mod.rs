@@ -2,8 +2,8 @@
 //! format.
 //!
 //! [`PartitionLog`] is pure state, owned by the shard that owns the partition. It returns disk work as
-//! [`FileJob`]s. A helper thread runs each job, and the shard passes the resulting [`FileDone`] back. A job
-//! takes effect only then.
+//! [`FileJob`]s. A helper thread runs each job, and the shard passes the resulting [`FileDone`] back to the
+//! `PartitionLog`. The job takes effect only at that point.
 //!
 //! ```text
 //! data/<topic>-<partition>/               created by the first append
@@ -24,10 +24,11 @@
 //! Invariants:
 //! - Only committed entries are appended, in order and without gaps, so a file is never truncated while the
 //!   node runs.
-//! - At most one job that changes files is in flight. Reads run concurrently with it, and stay below the
-//!   length that had been written when they were created.
-//! - Only the data up to [`PartitionLog::synced`] is durable, and checkpoints record that point. At startup,
-//!   everything beyond the checkpoint is truncated unconditionally, because the shard's WAL still has it.
+//! - At most one job that changes files is in flight. Reads run concurrently with that job. A read sees only
+//!   the bytes that had been written when the read job was created.
+//! - Only the data up to [`PartitionLog::synced`] is durable, and checkpoints in the shard's WAL record that
+//!   point. At startup, everything beyond the checkpoint is truncated unconditionally, because the WAL still
+//!   has it.
 //! - Every segment except the last is sealed, holds at least one batch, and is immutable. Compaction replaces
 //!   segments instead of modifying them.
 //!
@@ -108,14 +109,14 @@ pub struct FileStore {
 /// Limits of the index files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileLimits {
-    /// `index.interval.bytes`: an index entry each time this many bytes have been appended.
+    /// `index.interval.bytes`: the number of appended bytes between two index entries.
     pub index_interval_bytes: u32,
     /// `segment.index.bytes`: a segment is rolled when its index would reach this size in Kafka's format.
     pub index_bytes_max: u64,
 }
 
 impl Default for FileLimits {
-    /// Kafka's: 4 KiB and 10 MiB.
+    /// Kafka's defaults: 4 KiB and 10 MiB.
     fn default() -> Self {
         Self { index_interval_bytes: 4096, index_bytes_max: 10 << 20 }
     }
@@ -140,9 +141,9 @@ pub struct PartitionLog {
     identity: PartitionIdentity,
     limits: FileLimits,
     dir: PathBuf,
-    /// The start of the files. They hold no entry at or below its index.
+    /// The log start of the files. They hold no entry at or below `start.index`.
     start: LogStart,
-    /// Oldest first; the last one is active.
+    /// The segments, oldest first. The last one is the active segment.
     segments: VecDeque<Segment>,
     /// Whether the directory and its `partition.metadata` have been created.
     made: bool,
@@ -154,12 +155,14 @@ pub struct PartitionLog {
     /// Offset of the newest snapshot that [`Self::keep_snapshot`] has made durable since the files were
     /// opened.
     kept: Option<KafkaOffset>,
-    /// Renamed files and when they are to be unlinked, monotonic ms.
+    /// Files of dropped segments, which have been renamed, with the time at which to unlink them (monotonic
+    /// ms).
     unlinks: VecDeque<(u64, Vec<PathBuf>)>,
     past_cache: bool,
     /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
-    /// Base offset of a compacted segment that has replaced others, until the replacement is finalized.
+    /// Base offset of a compacted segment that has replaced other segments. `None` once the replacement is
+    /// finalized.
     unsettled: Option<KafkaOffset>,
     /// Position up to which the active segment is preallocated; 0 for no preallocation.
     allocated_to: u64,
@@ -310,7 +313,8 @@ impl PartitionLog {
         others.map(|other| &other.entry).filter(move |entry| entry.index >= from)
     }
 
-    /// Returns the shape of the last segment or, if there is none, of an empty segment at the log start.
+    /// Returns the summary ([`Shape`]) of the last segment. If there is no segment, returns that of an empty
+    /// segment at the log start.
     fn end(&self) -> Shape {
         self.segments.back().map_or_else(|| Shape::empty(self.empty_head()), |segment| segment.shape)
     }

@@ -10,23 +10,24 @@ use super::jobs::fatal;
 use crate::disk::{self, Disk, DiskFile};
 use crate::types::{KafkaOffset, RaftGroupId};
 
-/// File that names the topic id, Kafka's `partition.metadata`.
+/// The file that holds the topic id, Kafka's `partition.metadata`.
 pub(super) const METADATA_FILE: &str = "partition.metadata";
 /// File with the table of leader epochs, for Kafka's tools; chronik itself reads the `.raft` files.
 pub(super) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 /// Suffix of incomplete files that will replace other files after compaction.
 pub(super) const COMPACTED: &str = ".cleaned";
-/// Suffix of a `.raft` file whose segment has become authoritative and replaces other segments.
+/// Suffix of the `.raft` file of a compacted segment that is complete. From the moment this file exists, the
+/// segment replaces the segments from which it was built.
 pub(super) const REPLACING: &str = ".swap";
 /// Suffix of a dropped file until it is unlinked.
 pub(super) const DELETED: &str = ".deleted";
 /// Suffix of a deleted partition's directory.
 pub(super) const DELETE_SUFFIX: &str = "-delete";
-/// Suffix of the directory of a partition that the metadata does not know.
+/// Suffix of the directory of a partition that is not in the cluster metadata.
 pub(super) const STRAY_SUFFIX: &str = "-stray";
 /// Maximum file name length on Linux file systems.
 const NAME_BYTES_MAX: usize = 255;
-/// `partition.metadata` is three short lines.
+/// Maximum size of a `partition.metadata` file to read. The file has three short lines.
 const METADATA_BYTES_MAX: usize = 4096;
 
 /// Identifies a partition. A topic that is recreated under the same name has a different `topic_id` and
@@ -50,8 +51,8 @@ impl PartitionIdentity {
         format!("{}-{}", self.topic, self.partition)
     }
 
-    /// `<topic>-<partition>.<topic id>-delete`, the topic shortened where the name would be too long for a
-    /// file system.
+    /// Returns `<topic>-<partition>.<topic id>-delete`. The topic name is shortened if the result would be
+    /// too long for a file system.
     #[must_use]
     pub(super) fn deleted_name(&self) -> String {
         let tail = format!("-{}.{}{DELETE_SUFFIX}", self.partition, topic_id_text(self.topic_id));
@@ -63,7 +64,8 @@ impl PartitionIdentity {
         format!("{}{tail}", &self.topic[..end])
     }
 
-    /// The contents of `partition.metadata`: Kafka's two lines and the group.
+    /// Returns the contents of `partition.metadata`: the two lines that Kafka writes, and a third with the
+    /// Raft group id.
     pub(super) fn metadata_text(&self) -> String {
         format!("version: 0\ntopic_id: {}\ngroup_id: {}\n", topic_id_text(self.topic_id), self.group)
     }
@@ -129,7 +131,7 @@ pub(super) fn parse_name(name: &str) -> Option<(KafkaOffset, &str)> {
 /// The files of one segment. Shared between the shard and the helper threads that read and write them.
 #[derive(Debug)]
 pub(super) struct SegmentFiles {
-    /// Unique in the process: the key of its open files in the cache.
+    /// An id that is unique in the process. The file cache uses it as the key of this segment's open files.
     pub(super) id: u64,
     pub(super) dir: PathBuf,
     pub(super) base_offset: KafkaOffset,
@@ -138,7 +140,8 @@ pub(super) struct SegmentFiles {
     /// Set when the segment is dropped. A read still in flight must not put its files back into the cache,
     /// which would keep their disk space in use.
     dropped: AtomicBool,
-    /// The `.log` file may have stale bytes between its last batch and this position (core/docs/safety.md, rule 34).
+    /// End of the stale bytes in a `.log` file that came from the segment pool. Between the last batch and
+    /// this position, the file may still hold data of a deleted segment (core/docs/safety.md, rule 34).
     stale_to: AtomicU64,
 }
 
@@ -185,8 +188,8 @@ impl SegmentFiles {
         self.stale_to.store(position, Ordering::Release);
     }
 
-    /// Truncates the `.log` file. If that removes stale bytes, the truncation is synced, because from then on
-    /// no zeros mark the end of the batches.
+    /// Truncates the `.log` file. If that removes stale bytes, the truncation is synced. Later appends write
+    /// no zeros after their batches, so the stale bytes must not reappear after a crash.
     pub(super) fn cut_log(&self, file: &dyn DiskFile, len: u64) -> Result<(), FilesError> {
         let path = self.path(Part::Log);
         file.set_len(len).map_err(|error| FilesError::write(&path, "truncating", error))?;

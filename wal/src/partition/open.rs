@@ -1,13 +1,15 @@
 //! Opens a partition's files at startup.
 //!
-//! The checkpoint in the shard's WAL records how far the files were durable. Everything beyond it is
-//! truncated unconditionally, and appended again from the WAL (core/docs/safety.md, rule 4). Everything
-//! before it must be present: missing bytes are reported as corruption and never cause a truncation.
+//! The checkpoint in the shard's WAL records how far the files were durable. Everything beyond the checkpoint
+//! is truncated unconditionally, and appended again from the WAL (core/docs/safety.md, rule 4). Everything
+//! before the checkpoint must be present: missing bytes are reported as corruption and never cause a
+//! truncation.
 //!
 //! For a sealed segment, opening reads the `.raft` file and the last index entry. For the active segment, it
-//! also reads the `.log` file from the last index entry on. The time therefore does not depend on the amount
-//! of data in the partition. Earlier batches are verified when they are read. Opening runs on a helper thread
-//! or before the node serves requests. No reader has mapped the files yet, so they may be truncated.
+//! also reads the `.log` file from the last index entry on. The time to open a partition therefore does not
+//! depend on the amount of data in it. Earlier batches are verified when they are read. Opening runs on a
+//! helper thread or before the node serves requests. No reader has mapped the files yet, so they may be
+//! truncated.
 //!
 //! Every step may be interrupted and repeated, because the outcome depends only on the checkpoint.
 
@@ -34,15 +36,16 @@ use crate::entry::{FlushPoint, LogStart};
 use crate::placing::PlacedBehind;
 use crate::types::{KafkaOffset, RaftIndex};
 
-/// Maximum size of a producer snapshot to read. The limits on producers and aborted transactions allow 650
-/// MB.
+/// Maximum size of a producer snapshot to read. With the maximum number of producers and aborted
+/// transactions, a snapshot has 650 MB.
 const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
 
 /// A partition found on disk.
 pub struct Opened {
     /// The partition's files, truncated to the checkpoint. [`PartitionLog::written`] is the checkpoint, or
     /// the log start if that is later. [`PartitionLog::start`] may be up to one segment below the log start,
-    /// or more after a crash during a drop, so call [`PartitionLog::drop_below`] again.
+    /// or further below if a crash interrupted the deletion of segments. The caller must therefore call
+    /// [`PartitionLog::drop_below`] again.
     pub log: PartitionLog,
     /// The newest valid producer snapshot. Its offset may be beyond the checkpoint. The batches that it
     /// covers were committed, so the WAL has them unless data was lost.
@@ -56,7 +59,7 @@ impl PartitionLog {
     /// Opens the files of a partition and truncates them to `checkpoint`. Without a checkpoint nothing was
     /// ever durable, so all segments are removed. `start` is the log start from the Raft group's state;
     /// segments entirely below it are removed. `placed` lists the directly written batches beyond the
-    /// checkpoint, whose middle parts exist only in these files.
+    /// checkpoint. Their whole blocks exist only in these files, not in the WAL.
     ///
     /// # Errors
     /// [`FilesError::Damaged`] if data below the checkpoint is missing or corrupt; `Identity` if the
@@ -100,7 +103,7 @@ impl PartitionLog {
     }
 
     /// Durably removes the producer snapshots above `end`. Used when the partition log has lost its records
-    /// from `end` on, so that other records will reuse their offsets.
+    /// from `end` on, because new records will reuse those offsets.
     ///
     /// # Errors
     /// If a disk operation fails.
@@ -110,8 +113,8 @@ impl PartitionLog {
     }
 }
 
-/// Opens a directory in which no segment is valid. Snapshots at or above an advanced log start are kept,
-/// because they may be the only copy of the state of producers whose records were deleted.
+/// Opens a directory in which no segment is valid. If the log start is above 0, producer snapshots at or
+/// above it are kept. They may hold the only copy of the state of producers whose records were deleted.
 fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesError> {
     let owner = topic_id_in(disk, &log.dir);
     if let Some(id) = &owner
@@ -126,12 +129,13 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
     }
     let files = listing.bases.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
     let snapshots = listing.snapshots.iter().map(|offset| snapshot_path(&log.dir, *offset));
-    // Not synced: nothing in this directory is valid until a checkpoint refers to it, and the sync before
-    // that checkpoint covers the directory. There may be thousands of such directories after a crash, and
-    // each fsync takes a millisecond.
+    // The removals are not synced. Nothing in this directory is valid until a checkpoint refers to it, and
+    // the directory is synced before that checkpoint. There may be thousands of such directories after a
+    // crash, and each fsync takes a millisecond.
     unlink(disk, files.chain(snapshots).chain(listing.leftovers))?;
     let snapshot = newest_snapshot(disk, &log)?;
-    // The next append must not write `partition.metadata` again: a crash could leave the snapshots without it.
+    // If snapshots were kept, the next append must not rewrite `partition.metadata`. A crash during the
+    // rewrite could leave the snapshots without that file.
     log.made = !log.snapshots.is_empty();
     log.dirty.made = log.made;
     let replay_from = snapshot.as_ref().map_or(log.start.base_offset, |snapshot| snapshot.offset);
@@ -146,7 +150,7 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
     let (kept, gone) = listing.split(point.segment_base, log.start.base_offset);
     if kept.last() != Some(&point.segment_base) {
         let path = log.dir.join(file_name(point.segment_base, "log"));
-        return Err(FilesError::damaged(&path, 0, "the segment that the checkpoint names is missing"));
+        return Err(FilesError::damaged(&path, 0, "the segment that the checkpoint refers to is missing"));
     }
     // Newest first, so that a crash leaves no gap between the segments.
     let files = gone.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
@@ -290,7 +294,8 @@ fn newest_snapshot(disk: &dyn Disk, log: &PartitionLog) -> Result<Option<Produce
     Ok(None)
 }
 
-/// Kafka's snapshot: version i16, CRC-32C u32 of all that follows, big-endian.
+/// Verifies the checksum of a producer snapshot. Kafka's format begins with a version (i16) and a CRC-32C
+/// (u32) of the rest of the file, both big-endian.
 fn is_good_snapshot(bytes: &[u8]) -> bool {
     match bytes.get(2..6) {
         Some(crc) => crc == crc32c::crc32c(&bytes[6..]).to_be_bytes(),

@@ -1,5 +1,5 @@
-//! Opens one segment: a sealed segment from its seal, the active segment by truncating it to the checkpoint.
-//! Part of [`super::open`].
+//! Opens one segment. The summary of a sealed segment is read from its seal. The active segment is truncated
+//! to the checkpoint. Part of [`super::open`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -63,7 +63,8 @@ impl Opener<'_> {
         Ok(bytes)
     }
 
-    /// Opens a segment before the checkpoint's segment, taking its summary from the seal.
+    /// Opens a sealed segment, which precedes the segment that contains the checkpoint. Its summary is read
+    /// from the seal.
     pub(super) fn sealed(&self) -> Result<Segment, FilesError> {
         let files = self.files();
         let file = self.raft_file(&files, |_| true)?;
@@ -111,7 +112,8 @@ impl Opener<'_> {
         tracing::warn!(path = %files.path(Part::Index).display(), "segment index is missing or corrupt; rebuilding it");
         let mut shape = Shape::empty(sealed.head);
         let index = self.scan(files, &mut shape, others, seal.log_bytes)?;
-        // An index with a smaller interval has a different entry count. All other fields must match the seal.
+        // The rebuilt index may have a different number of entries, because the index interval may have
+        // changed. All other fields must match the seal.
         let found = Seal { index_count: seal.index_count, appended_ms: seal.appended_ms, ..shape.seal() };
         if found != *seal {
             let what = format!("the segment holds {found:?} where its seal says {seal:?}");
@@ -120,8 +122,8 @@ impl Opener<'_> {
         self.write_index(files, &shape, 0, &index, true)
     }
 
-    /// Opens the segment that contains the checkpoint and truncates it there. Also returns the number of
-    /// index entries created for it.
+    /// Opens the segment that contains the checkpoint, and truncates it at the checkpoint. Also returns the
+    /// number of index entries that had to be recreated.
     pub(super) fn active(&self, point: &FlushPoint) -> Result<(Segment, u32), FilesError> {
         let files = self.files();
         let file = self.raft_file(&files, |record| {
@@ -151,8 +153,9 @@ impl Opener<'_> {
         self.write_index(&files, &shape, kept, &index, false)?;
         let placed_to = self.log.placed.end;
         let end = if is_planted(Bug::PlacedCutOff) { point.position } else { point.position.max(placed_to) };
-        // A file from the segment pool is a whole number of blocks long. Syncing all other files as well
-        // would slow down startup.
+        // A file from the segment pool is always a whole number of blocks long, so only a file of such a
+        // length can hold stale bytes. Only these files are synced, because syncing every file would slow
+        // down startup.
         let may_be_stale = log_bytes.is_multiple_of(BLOCK as u64);
         if may_be_stale && end > point.position {
             self.clear_between_placed(&files, point.position..end.min(log_bytes))?;
@@ -165,8 +168,8 @@ impl Opener<'_> {
         Ok((Segment { files, shape, others: Arc::new(others), terms }, made))
     }
 
-    /// Rewinds the shape to the last index entry below `end`. Returns the number of index entries up to and
-    /// including it.
+    /// Sets `shape` to the segment's state at the last index entry below `end`. Returns the number of index
+    /// entries up to and including that entry.
     fn last_mark(
         &self,
         files: &SegmentFiles,
@@ -316,7 +319,7 @@ fn check_end(
     Err(FilesError::damaged(&files.path(Part::Log), shape.log_bytes, what))
 }
 
-/// The entries and the terms in a `.raft` file.
+/// Returns the non-batch entries and the term changes in a `.raft` file.
 pub(super) fn sort_records(file: &RaftFile) -> (Vec<OtherEntry>, Vec<TermRun>) {
     let mut others = Vec::new();
     let mut terms: Vec<TermRun> = Vec::new();

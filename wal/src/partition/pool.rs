@@ -5,9 +5,9 @@
 //! Invariants (core/docs/safety.md, rule 34):
 //! - A file is overwritten only if nothing else uses it, and only after the removal of its old name is
 //!   durable.
-//! - It gets its new name only after the zeros at its beginning are durable.
-//! - No file is reused across a restart. The pool's directory is named like a deleted partition's, so every
-//!   release removes it at startup.
+//! - A file's first block is zeroed and synced before the file is renamed to become a segment.
+//! - No file is reused across a restart. The name of the pool's directory ends in `-delete`, like that of a
+//!   deleted partition, so every chronik release removes the directory at startup.
 
 use std::io;
 use std::ops::Range;
@@ -27,7 +27,7 @@ use crate::planted::{Bug, is_planted};
 /// Name of the pool's directory, next to the partition directories.
 const DIRECTORY: &str = "segment.pool-delete";
 
-/// The pool uses at most `1 / SPARE_PART` of the free space above the reserve.
+/// The pool uses at most `1 / SPARE_PART` of the free disk space that exceeds the disk reserve.
 const SPARE_PART: u64 = 8;
 
 /// Limits of the segment pool.
@@ -42,7 +42,7 @@ pub struct PoolLimits {
 }
 
 impl Default for PoolLimits {
-    /// Files are kept for one default interval of the retention check.
+    /// By default, files are kept for five minutes, which is the default interval between retention checks.
     fn default() -> Self {
         Self { bytes_max: 16 << 30, file_bytes_min: 16 << 20, keep_ms: 300_000 }
     }
@@ -77,8 +77,8 @@ impl SegmentPool {
         result
     }
 
-    /// Moves the longest file of at most `len_max` bytes to `to`, and returns its length. Returns 0 if the segment
-    /// has to begin as a new file.
+    /// Moves the longest pooled file of at most `len_max` bytes to the path `to`, and returns its length.
+    /// Returns 0 if no file can be reused, in which case the caller creates a new file.
     pub(super) fn take(&self, disk: &dyn Disk, to: &Path, len_max: u64) -> Result<u64, FilesError> {
         let longest = self.change(|files| {
             let fitting = files.iter().enumerate().filter(|(_, file)| file.len <= len_max);
@@ -103,7 +103,7 @@ fn prepare(disk: &dyn Disk, path: &Path) -> io::Result<Option<u64>> {
     if len == 0 || !(file.is_unused()? || is_planted(Bug::PooledWhileRead)) {
         return Ok(None);
     }
-    // A length of whole blocks tells startup that the file may have stale bytes.
+    // Startup checks for stale bytes only in files whose length is a whole number of blocks.
     file.set_len(len)?;
     // A file restored from a backup may have holes, and a direct write must not fail on a full disk.
     file.allocate(0, len)?;
@@ -139,8 +139,9 @@ pub(super) struct PoolJob {
 
 impl FileJob {
     /// Returns a job that keeps the pool within its limits and leaves at least `reserve_bytes` of free space.
-    /// The job also runs `deletion`, from [`super::PartitionLog::tick`] or [`FileJob::remove_directory`], and
-    /// first moves those of its `.log` files that fit into the pool. The result is `Unlinked`.
+    /// `deletion` is an optional job from [`super::PartitionLog::tick`] or [`FileJob::remove_directory`]. The
+    /// `.log` files that it would delete are moved into the pool if they fit, and then `deletion` is run for
+    /// the remaining files. The result is `Unlinked`.
     #[must_use]
     pub fn pool(
         store: &FileStore,

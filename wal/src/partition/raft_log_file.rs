@@ -35,7 +35,7 @@ use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 pub(super) const HEADER_BYTES: usize = 64;
 /// Bytes of a record without its data.
 pub(super) const RECORD_BYTES: usize = 48;
-/// The version of a segment in which every batch is one entry.
+/// The format version of a segment in which every batch represents exactly one Raft entry.
 pub(super) const PLAIN: u16 = 1;
 /// The version of a compacted topic's segments, and the newest that this build supports.
 pub(crate) const COMPACTED: u16 = 2;
@@ -46,7 +46,8 @@ const TERM_RUN: u8 = 16;
 const SEAL: u8 = 17;
 /// Size of the `.raft` file at which a segment is rolled, because the whole file is read at startup.
 pub(super) const RAFT_FILE_ROLL_BYTES: u64 = 16 << 20;
-/// Maximum size of a `.raft` file to read. One entry, at most as large as a batch, may exceed the roll limit.
+/// Maximum size of a `.raft` file to read. The file may exceed the roll limit by one entry, which is at most
+/// as large as a batch.
 pub(super) const RAFT_FILE_BYTES_MAX: usize = 128 << 20;
 
 /// Header of the file.
@@ -119,7 +120,7 @@ impl RaftFileHeader {
         bytes
     }
 
-    /// The checksum that seeds those of the records.
+    /// Returns the header's checksum, which seeds the checksums of the records.
     pub(super) fn seed(&self) -> u32 {
         let bytes = self.encode();
         u32_at(&bytes, 12)
@@ -189,7 +190,7 @@ impl RaftRecord {
         record[..4].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// The Raft index that the record is about.
+    /// Returns the Raft index to which the record refers.
     pub(super) fn index(&self) -> RaftIndex {
         match self {
             Self::Other(other) => other.entry.index,
@@ -241,13 +242,13 @@ impl RaftRecord {
 pub(super) struct RaftFile {
     pub(super) header: RaftFileHeader,
     pub(super) records: Vec<RaftRecord>,
-    /// Bytes up to and including the last of `records`.
+    /// Length of the file up to the end of the last record in `records`, in bytes.
     pub(super) good_bytes: u64,
 }
 
 impl RaftFile {
-    /// Reads records until one is invalid or `wanted` rejects it. The caller truncates the file there to
-    /// match the checkpoint, and must check that no expected record is missing.
+    /// Reads records until one is invalid or `wanted` rejects it. The caller truncates the file at that
+    /// record to match the checkpoint, and must check that no expected record is missing.
     pub(super) fn decode(
         path: &Path,
         file: Vec<u8>,

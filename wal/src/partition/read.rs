@@ -26,8 +26,8 @@ use crate::entry::LogEntry;
 use crate::records::find_timestamp;
 use crate::types::{KafkaOffset, RaftIndex};
 
-/// Maximum number of bytes that one read returns, unless the first batch alone is larger. Data loaded just
-/// before a send should still be in memory when it is sent, and a slow client should pin no more than this.
+/// Maximum number of bytes that one read returns, unless the first batch alone is larger. The limit is small
+/// so that the data is still in memory when it is sent, and so that a slow client pins little memory.
 pub const READ_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of entries that one read returns. Each entry is a separate slice.
 pub(super) const READ_ENTRIES_MAX: usize = 4096;
@@ -38,7 +38,8 @@ pub struct ReadBatches {
     /// Consecutive whole batches, as stored in the file. Empty if the first batch exceeds the requested size,
     /// or if the segment has no batch in the range.
     pub data: Bytes,
-    /// The offset at which the next read continues: after the last batch, or beyond a gap.
+    /// The offset at which the next read continues. This is the offset after the last batch or, if a gap in
+    /// the offsets follows, after that gap.
     pub next_offset: KafkaOffset,
     /// Number of bytes in the segment after these batches.
     pub left_bytes: u64,
@@ -142,7 +143,8 @@ impl SegmentView {
                 }
                 let first = *start.get_or_insert(cursor.position);
                 let bytes = end - first;
-                // The limit on populated bytes must not withhold a first batch that fits the requested size.
+                // `READ_BYTES_MAX` does not apply to the first batch, which is returned whenever it fits into
+                // `max_bytes`.
                 let is_first = first == cursor.position;
                 let is_near = is_first || bytes <= READ_BYTES_MAX as u64 && log.is_at_hand(&(first..end));
                 let fits = bytes <= max_bytes as u64 && is_near;
@@ -175,7 +177,7 @@ impl SegmentView {
         Ok(ReadBatches { data, next_offset, left_bytes, segment_end: self.shape.next_offset })
     }
 
-    /// Reads entries of all kinds starting at `from`; at least one.
+    /// Reads entries of all kinds, starting at `from`. Returns at least one entry.
     pub(super) fn entries(
         &self,
         disk: &dyn Disk,
@@ -279,7 +281,8 @@ impl PartitionLog {
         Some(self.segments.get(self.segment_number(offset))?.files.id)
     }
 
-    /// The first segment that ends above `offset`. For an offset in a gap, that is the segment after the gap.
+    /// Returns the number of the first segment that ends above `offset`. For an offset in a gap, that is the
+    /// segment after the gap.
     fn segment_number(&self, offset: KafkaOffset) -> usize {
         self.segments.partition_point(|segment| segment.shape.next_offset <= offset)
     }
@@ -314,8 +317,8 @@ impl PartitionLog {
         let fits =
             |segment: &Segment| segment.shape.max_timestamp >= timestamp && segment.shape.next_offset > from;
         let numbers = (0..self.segments.len()).filter(|number| fits(&self.segments[*number]));
-        // Two segments suffice. In the first, the matching record may be below `from`; in the second, every
-        // record is above it.
+        // Two segments suffice. In the first, the only matching records may be below `from`. In the second,
+        // every record is above `from`.
         let views: Vec<SegmentView> = numbers.take(2).filter_map(|number| self.view(number)).collect();
         if views.is_empty() {
             return None;

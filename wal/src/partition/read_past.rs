@@ -1,17 +1,17 @@
-//! Large reads of uncached data that bypass the page cache. They go into reusable buffers, which avoids
-//! allocating cache pages and filling page tables.
+//! Large reads that bypass the page cache, for data that is not cached. They use reusable buffers, which
+//! avoids allocating cache pages and filling page tables.
 //!
-//! Each read fetches more than was requested. The remainder (the read-ahead) waits in its buffer for the read
-//! that continues there. If more partitions are being read alternately than there are read-ahead slots, a
-//! read fetches only what was requested.
+//! Each read fetches more than was requested. The extra bytes (a *read-ahead piece*) stay in the buffer for
+//! the next sequential read. The node keeps a limited number of these pieces. If more partitions than that
+//! are being read alternately, a read fetches only what was requested.
 //!
 //! Usually a range is read once, by one lagging consumer. A read goes through the page cache instead in these
 //! cases:
-//! - The range is read for the third time ([`ReadPast`]), so later readers will find it cached. With two
-//!   readers, allocating the pages costs more than it saves; with three it breaks even.
+//! - The range is read for the third time ([`ReadPast`]). It is then cached for later readers. With two
+//!   readers, allocating the cache pages costs more than it saves; with three readers, it breaks even.
 //! - The bytes are already in the page cache. They are read through their mapping.
-//! - All buffers are in use. Slow clients hold them until their response is sent.
-//! - The disk read fails. The mapping then shows which bytes are unreadable.
+//! - All buffers are in use. A slow client holds a buffer until its response is sent.
+//! - The disk read fails. Reading through the mapping then identifies the unreadable bytes.
 //!
 //! Used by helper threads. A buffer is returned by whichever thread drops its last slice.
 //!
@@ -19,10 +19,10 @@
 //! consumers of six partitions and 1 KiB records in 64 KiB batches. The table shows the broker's CPU seconds
 //! per GB and the consumers' throughput:
 //!
-//! | | through the page cache | bypassing it |
+//! | | through the page cache | bypassing the page cache |
 //! |---|---|---|
-//! | not in memory | 1.2–1.3 s/GB, 710–780 MB/s | 0.35–0.45 s/GB, 1,550–2,050 MB/s |
-//! | in the page cache | 0.48–0.58 s/GB, 2,100–2,500 MB/s | (read through its mapping) |
+//! | data not in memory | 1.2–1.3 s/GB, 710–780 MB/s | 0.35–0.45 s/GB, 1,550–2,050 MB/s |
+//! | data in the page cache | 0.48–0.58 s/GB, 2,100–2,500 MB/s | (never bypassed) |
 //!
 //! Using normal pages instead of huge pages and reading 1 MiB at a time costs a third more.
 
@@ -44,8 +44,8 @@ pub(super) const READ_PAST_BYTES_MIN: usize = 256 << 10;
 const BUFFER_BYTES: usize = 2 << 20;
 /// Maximum number of buffers in use at a time, across all partitions of the node.
 const BUFFERS_MAX: usize = 32;
-/// Maximum number of buffers kept while none is in use. While any is in use, all are kept, because the kernel
-/// zeroes a new buffer, which is a third of the cost of a read.
+/// Maximum number of free buffers to keep when no buffer is in use. As long as any buffer is in use, all free
+/// buffers are kept, because the kernel must zero a new buffer, and that is a third of the cost of a read.
 const BUFFERS_KEPT_MAX: usize = 4;
 /// Maximum number of read-ahead pieces waiting to be requested, across all partitions of the node.
 const AHEAD_MAX: usize = 8;
@@ -53,11 +53,11 @@ const AHEAD_MAX: usize = 8;
 const AHEAD_READS_MAX: u64 = 64;
 /// Size of the units that [`ReadPast`] tracks, with two bits each.
 const UNIT_BYTES: usize = 64 << 10;
-/// Units in a word.
+/// Number of units that one `u64` word tracks.
 const UNITS_PER_WORD: usize = 32;
 
-/// Tracks which parts of a file were read bypassing the page cache since it was mapped, and whether more than
-/// once.
+/// Tracks how often each part of a file has been read bypassing the page cache since the file was mapped:
+/// never, once or more than once.
 #[derive(Default)]
 pub(super) struct ReadPast(OnceLock<Box<[AtomicU64]>>);
 
@@ -86,8 +86,8 @@ impl ReadPast {
     }
 }
 
-/// Returns the word index and the "read once" bit of each unit that begins in a range. Two consecutive reads
-/// therefore share no unit.
+/// Returns the word index and the "read once" bit of each unit that begins in a range. Units that begin
+/// before the range are excluded, so two consecutive reads share no unit.
 fn units(range: &Range<u64>) -> impl Iterator<Item = (usize, u64)> + use<> {
     let unit = |position: u64| (position as usize).div_ceil(UNIT_BYTES);
     (unit(range.start)..unit(range.end)).map(|unit| (unit / UNITS_PER_WORD, 1 << (unit % UNITS_PER_WORD * 2)))
@@ -104,9 +104,9 @@ pub(super) struct ReadBuffers {
 /// The read-ahead pieces that are waiting to be requested.
 #[derive(Default)]
 struct Ahead {
-    /// The oldest first.
+    /// The pieces, oldest first.
     pieces: Vec<Piece>,
-    /// Reads so far.
+    /// Number of reads so far.
     reads: u64,
 }
 
@@ -167,7 +167,7 @@ impl ReadBuffers {
         })
     }
 
-    /// Counts a read, and returns whether there is a slot for its read-ahead.
+    /// Counts a read, and returns whether another read-ahead piece can be kept.
     fn may_read_ahead(&self) -> bool {
         let mut ahead = lock(&self.ahead);
         ahead.reads += 1;
@@ -314,19 +314,19 @@ mod tests {
         assert!(read_past.knows(&(5_000..5_000 + READ)));
         let beyond = 2 * file_bytes..2 * file_bytes + READ;
         (0..2).for_each(|_| read_past.note(&beyond, file_bytes as usize));
-        assert!(!read_past.knows(&beyond), "beyond what is mapped");
+        assert!(!read_past.knows(&beyond), "reads beyond the mapping are not tracked");
     }
 
     #[test]
     fn buffers_are_reused_and_bounded() {
         let buffers = Arc::new(ReadBuffers::default());
         let mut lent: Vec<_> = (0..BUFFERS_MAX).map(|_| buffers.lend().expect("a buffer")).collect();
-        assert!(buffers.lend_for_read().is_none(), "all are out");
+        assert!(buffers.lend_for_read().is_none(), "all buffers are in use");
         let first = lent[0].as_ref().as_ptr();
         assert!(first.addr().is_multiple_of(BLOCK_BYTES) && lent[0].as_ref().len() == BUFFER_BYTES);
         let last = lent.pop();
         drop(lent);
-        assert_eq!(lock(&buffers.kept).len(), BUFFERS_MAX - 1, "all are kept while one is out");
+        assert_eq!(lock(&buffers.kept).len(), BUFFERS_MAX - 1, "all free buffers are kept while one is in use");
         drop(last);
         assert_eq!(lock(&buffers.kept).len(), BUFFERS_KEPT_MAX);
         assert_eq!(buffers.out(), 0);
@@ -335,7 +335,7 @@ mod tests {
         let slice = Bytes::from_owner(again).slice(5..9);
         let other = slice.clone();
         drop(slice);
-        assert_eq!(buffers.out(), 1, "a slice keeps it");
+        assert_eq!(buffers.out(), 1, "a slice keeps its buffer in use");
         drop(other);
         assert_eq!(buffers.out(), 0);
     }
@@ -348,12 +348,12 @@ mod tests {
     fn read_ahead_is_consumed_once() {
         let buffers = ReadBuffers::default();
         buffers.keep_ahead(7, piece(5_000));
-        assert!(buffers.take_ahead(8, &(5_000..600_000)).is_none(), "of another segment");
-        assert!(buffers.take_ahead(7, &(4_000..600_000)).is_none(), "what was asked for begins before it");
-        assert!(buffers.take_ahead(7, &(900_000..1_900_000)).is_none(), "too little of it");
+        assert!(buffers.take_ahead(8, &(5_000..600_000)).is_none(), "the piece belongs to another segment");
+        assert!(buffers.take_ahead(7, &(4_000..600_000)).is_none(), "the requested range begins before the piece");
+        assert!(buffers.take_ahead(7, &(900_000..1_900_000)).is_none(), "the piece covers too little of the requested range");
         assert!(buffers.take_ahead(7, &(5_000..600_000)).is_some());
-        assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_some(), "the rest is still there");
-        assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_none(), "all was taken");
+        assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_some(), "the rest of the piece is still available");
+        assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_none(), "the piece was fully consumed");
         buffers.keep_ahead(7, piece(5_000));
         buffers.keep_ahead(7, piece(900_000));
         assert_eq!(
@@ -373,9 +373,9 @@ mod tests {
             buffers.keep_ahead(segment, piece(0));
         }
         for _ in 0..=AHEAD_READS_MAX - AHEAD_MAX as u64 {
-            assert!(!buffers.may_read_ahead(), "all are young");
+            assert!(!buffers.may_read_ahead(), "no piece is old enough to be evicted");
         }
-        assert!(buffers.may_read_ahead(), "the oldest has waited for long enough");
+        assert!(buffers.may_read_ahead(), "the oldest piece is old enough to be evicted");
         assert!(
             buffers.take_ahead(0, &(0..500_000)).is_none() && buffers.take_ahead(1, &(0..500_000)).is_some()
         );

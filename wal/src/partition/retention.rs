@@ -17,13 +17,13 @@ use crate::placing::PlacedBehind;
 use crate::types::KafkaOffset;
 
 impl PartitionLog {
-    /// Returns the log start offset that retention calls for: the end of the run of oldest segments that are
-    /// too old (`retention_ms`) or exceed the size limit (`retention_bytes`). −1 disables either limit.
-    /// Returns `None` if nothing is to be deleted.
+    /// Returns the new log start offset that retention requires, or `None` if nothing is to be deleted.
+    /// Starting with the oldest, segments are deleted while they are too old (`retention_ms`) or the
+    /// partition exceeds its size limit (`retention_bytes`). −1 disables either limit.
     ///
     /// As in Kafka, only whole segments are deleted, and a segment's age is determined by its highest
-    /// timestamp. The active segment is also deleted when all of it has expired. The log start entry itself
-    /// then starts the next segment, on every replica.
+    /// timestamp. The active segment is also deleted when all of it has expired. In that case, appending the
+    /// log start entry rolls a new segment, on every replica.
     #[must_use]
     pub fn retention_candidate(
         &self,
@@ -76,9 +76,9 @@ impl PartitionLog {
     /// unlinked by [`Self::tick`] after `delete_delay_ms`. Returns `None` if there is nothing to drop or
     /// another job is in flight; call again later.
     ///
-    /// ORDER: only entries at or below the index in `durable` may be dropped. A segment rolled after the call
-    /// to [`Self::drop_point`] may be below the same offset but above that index. Dropping it would make
-    /// startup find entries missing.
+    /// ORDER: only entries at or below `durable.index` may be dropped. A segment that was rolled after the
+    /// call to [`Self::drop_point`] may be below the log start offset, yet hold entries above
+    /// `durable.index`. If it were dropped, startup would find those entries missing.
     pub fn drop_below(&mut self, durable: LogStart, now_ms: u64, delete_delay_ms: u64) -> Option<FileJob> {
         if self.is_busy() {
             return None;

@@ -1,13 +1,14 @@
-//! Finds the valid part of a partition's files, for `chronik-server log repair`. Read-only, with one
-//! exception: like every startup, it completes a compaction's segment replacement that a crash interrupted.
+//! Finds the valid part of a partition's files, for `chronik-server log repair`. It only reads the files,
+//! with one exception: if a crash interrupted the replacement of compacted segments, it completes that
+//! replacement, as startup does.
 //!
 //! Startup trusts the seals of the segments that it does not truncate. This module instead verifies every
-//! batch, up to the first corruption, and keeps the longest valid prefix. Only if nothing valid precedes the
-//! corruption (the oldest segment is missing or unreadable) does the partition log start at the next segment,
-//! as it would after retention.
+//! batch, up to the first corruption, and keeps the longest valid prefix. If no valid data precedes the
+//! corruption (the oldest segment is missing or unreadable), the partition log starts at the next segment
+//! instead, as it would after retention.
 //!
-//! The prefix may end inside a sealed segment. [`PartitionLog::open`] with a checkpoint at that position
-//! makes it the active segment.
+//! The prefix may end inside a sealed segment. That segment becomes the active segment when
+//! [`PartitionLog::open`] is called with a checkpoint at the end of the prefix.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +31,8 @@ use crate::types::{KafkaOffset, RaftIndex};
 pub enum SalvageTo {
     /// Up to the checkpoint, as at startup. Data missing below it is corruption.
     Checkpoint(FlushPoint),
-    /// As far as the files verify, because the WAL that records their end is itself corrupt.
+    /// Up to the first data that fails verification. Used when there is no checkpoint, because the WAL is
+    /// itself corrupt.
     End,
 }
 
@@ -170,7 +172,7 @@ struct Walk<'a> {
     log: &'a PartitionLog,
     to: SalvageTo,
     found: Salvaged,
-    /// The shape of the last segment that survives.
+    /// The summary of the last segment that survives.
     before: Option<Shape>,
 }
 
@@ -265,8 +267,9 @@ impl Walk<'_> {
         matches!(self.to, SalvageTo::Checkpoint(point) if point.segment_base == base)
     }
 
-    /// Checks that the scan ended where the seal or the checkpoint says. If non-batch entries were lost, the
-    /// Raft indexes of the batches after the last surviving one cannot be determined.
+    /// Checks that the scan ended at the position that the seal or the checkpoint records. If non-batch
+    /// entries were lost, Raft indexes can be determined only up to the last surviving record of the `.raft`
+    /// file.
     fn check_end(
         &mut self,
         base: KafkaOffset,
@@ -372,8 +375,9 @@ impl Walk<'_> {
         }
     }
 
-    /// Records corruption that ends the valid prefix, keeping the part `kept` of the current segment. Returns
-    /// true, so that the walk continues, if no valid data precedes the corruption.
+    /// Records a corruption that ends the valid prefix. `kept` is the valid part of the current segment, if
+    /// any. If no valid data precedes the corruption, returns true, so that the walk continues with the next
+    /// segment.
     fn ends_with(
         &mut self,
         error: FilesError,

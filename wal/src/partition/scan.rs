@@ -12,14 +12,15 @@ use crate::types::{KafkaOffset, RaftIndex, Term};
 /// A scan from a known position to the end of a segment.
 pub(super) struct Scan<'a> {
     pub(super) log: LogView,
-    /// The shape of the part of the segment scanned so far.
+    /// The summary of the part of the segment that has been scanned so far.
     pub(super) shape: Shape,
     /// The non-batch entries from the current position on.
     pub(super) others: &'a [OtherEntry],
     pub(super) index_interval_bytes: u32,
-    /// For a repair: the terms from the `.raft` file. Every batch must match them, and offsets must have no
-    /// gaps, because a batch's checksum covers neither its base offset nor its leader epoch. A gap is allowed
-    /// only after an empty entry, which may be the remnant of batches that compaction removed on the leader.
+    /// The terms from the `.raft` file; set only for a repair. If set, each batch's leader epoch must match
+    /// these terms, and offsets must have no gaps. These checks are needed because a batch's checksum covers
+    /// neither its base offset nor its leader epoch. A gap is allowed only after an empty entry, which may be
+    /// the remnant of batches that compaction removed on the leader.
     pub(super) exact: Option<&'a [TermRun]>,
     /// The index entries created so far, encoded as in the file.
     pub(super) index: Vec<u8>,
@@ -63,7 +64,7 @@ impl Scan<'_> {
         self.log.checked(position, &info)?;
         let term = info.leader_epoch.term().filter(|term| *term >= self.shape.last_term);
         let Some(term) = term else {
-            let what = format!("leader epoch {} after term {}", info.leader_epoch, self.shape.last_term);
+            let what = format!("a batch has leader epoch {}, which is below the preceding term {}", info.leader_epoch, self.shape.last_term);
             return Err(self.log.damaged(position, what));
         };
         if let Some(runs) = self.exact {
@@ -106,8 +107,8 @@ impl Scan<'_> {
     }
 }
 
-/// Rewinds a shape to just before the batch of the index entry `mark`. `number` is the number of index
-/// entries up to and including `mark`.
+/// Resets `shape` to the segment's state just before the batch to which the index entry `mark` points.
+/// `number` is the number of index entries up to and including `mark`.
 pub(super) fn rewind(shape: &mut Shape, number: u32, mark: &IndexEntry, term_before: Term) {
     shape.last_index = RaftIndex(mark.index.0 - 1);
     shape.last_term = term_before;

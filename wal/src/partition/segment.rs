@@ -1,5 +1,5 @@
-//! The shard's in-memory state of a segment: about a hundred bytes of numbers, the non-batch entries and the
-//! terms.
+//! The shard's in-memory state of a segment: a summary of about a hundred bytes, the non-batch entries and
+//! the terms.
 //!
 //! No index is kept in memory. Lookups read the `.sidx` file on a helper thread, so a partition's memory use
 //! does not depend on how much data it holds.
@@ -37,7 +37,7 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// A segment that holds nothing yet.
+    /// Returns the summary of an empty segment.
     pub(super) fn empty(head: RaftFileHeader) -> Self {
         Self {
             head,
@@ -55,7 +55,7 @@ impl Shape {
         }
     }
 
-    /// The segment as its seal describes it.
+    /// Returns the summary of a sealed segment, taken from its seal.
     pub(super) fn sealed(head: RaftFileHeader, seal: &Seal, raft_bytes: u64, other_count: u32) -> Self {
         Self {
             head,
@@ -73,7 +73,7 @@ impl Shape {
         }
     }
 
-    /// The seal of the segment as it is now.
+    /// Returns the seal that describes the segment's current state.
     pub(super) fn seal(&self) -> Seal {
         Seal {
             last_index: self.last_index,
@@ -104,6 +104,6 @@ pub(super) struct Segment {
     pub(super) shape: Shape,
     /// The non-batch entries, in index order. Shared with the reads in flight.
     pub(super) others: Arc<Vec<OtherEntry>>,
-    /// The terms that begin in it.
+    /// The terms that begin in this segment.
     pub(super) terms: Vec<TermRun>,
 }

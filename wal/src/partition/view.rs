@@ -38,14 +38,15 @@ pub(super) struct LogView {
 }
 
 impl LogView {
-    /// The bytes of `map` below `end`, all of which have been written.
+    /// Creates a view of the first `end` bytes of `map`, all of which must have been written.
     pub(super) fn new(map: Arc<MappedLog>, path: PathBuf, end: u64) -> Self {
         assert!(end <= map.len() as u64, "the mapping covers what is read");
         let held = map.hold(0..0);
         Self { map, path, end, populated: 0..0, held, loaded: None }
     }
 
-    /// Reads up to `bytes` from `position`, bypassing the page cache, if that is worthwhile.
+    /// Reads up to `bytes` bytes from `position` into a read buffer, bypassing the page cache. Does nothing
+    /// if reading through the mapping is cheaper.
     pub(super) fn load(
         &mut self,
         open: impl FnOnce() -> std::io::Result<Arc<dyn DiskFile>>,
@@ -85,12 +86,13 @@ impl LogView {
         let parsed = peek(self.bytes(position..header)?);
         let info = parsed.map_err(|error| self.damaged(position, error.to_string()))?;
         if position + info.size_bytes as u64 > self.end {
-            let what = format!("a batch of {} bytes reaches beyond the end at {}", info.size_bytes, self.end);
+            let what = format!("a batch of {} bytes extends beyond the end of the segment at byte {}", info.size_bytes, self.end);
             return Err(self.damaged(position, what));
         }
         if info.base_offset < offset_min || info.leader_epoch.term().is_none() {
             let what = format!(
-                "a batch of offset {} and leader epoch {} where offset {offset_min} or more was expected",
+                "a batch has base offset {} and leader epoch {}, but an offset of at least {offset_min} and \
+                 a non-negative epoch were expected",
                 info.base_offset, info.leader_epoch
             );
             return Err(self.damaged(position, what));
@@ -98,8 +100,8 @@ impl LogView {
         Ok(info)
     }
 
-    /// Whether the data at `position` can follow a batch that ends before `next_offset`, in a segment that
-    /// ends at `end_offset`.
+    /// Returns whether a batch that ends at `position` and `next_offset` is consistent with the data that
+    /// follows it. `end_offset` is the end offset of the segment.
     pub(super) fn goes_on(
         &mut self,
         position: u64,
@@ -167,6 +169,6 @@ impl LogView {
 }
 
 fn to_usize(range: Range<u64>) -> Range<usize> {
-    // Within a mapping, whose length is a usize.
+    // The range is within a mapping, so it fits in a `usize`.
     range.start as usize..range.end as usize
 }

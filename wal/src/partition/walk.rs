@@ -17,7 +17,8 @@ pub(super) struct EntryWalk<'a> {
     log: LogView,
     cursor: Cursor,
     others: &'a [OtherEntry],
-    /// Number of entries already passed among those that the batch at the cursor represents.
+    /// An empty batch may represent several entries. This is the number of them that the walk has already
+    /// passed for the batch at the cursor.
     passed: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The three calls that change files: appending, syncing, and processing a finished job.
+//! The write path of a partition's files: appending, syncing, and applying the result of a finished job.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::types::KafkaOffset;
 pub const APPEND_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of entries per append job.
 const APPEND_ENTRIES_MAX: usize = 65_536;
-/// Number of unsynced index entries of the active segment at which the index is synced. Each sync costs an
-/// fdatasync, and saves startup from scanning 64 × 4 KiB per partition after a power failure.
+/// Number of unsynced index entries in the active segment that triggers a sync of the index. Each sync costs
+/// an fdatasync, but saves scanning 64 × 4 KiB per partition at the startup after a power failure.
 const INDEX_UNSYNCED_MAX: u32 = 64;
 
 /// The in-flight job that changes files, and the changes to apply when it succeeds.
@@ -81,7 +81,8 @@ impl PartitionLog {
     /// [`Self::written`] without a gap. After the job, [`Self::written`] shows how many were appended.
     ///
     /// At each roll, `snapshot` is called with the base offset of the new segment to get the producer state.
-    /// It may return the state at a later offset, or `None`, in which case recovery replays more.
+    /// It may return the state at a later offset. It may also return `None`, in which case recovery has to
+    /// replay more batches.
     ///
     /// # Panics
     /// If a job that changes files is in flight, if an entry does not follow the previous one, or if a
@@ -150,8 +151,8 @@ impl PartitionLog {
         self.past_cache
     }
 
-    /// Returns a job that makes all written data durable, or `None` if it already is or another job is in
-    /// flight.
+    /// Returns a job that makes all written data durable. Returns `None` if the data is already durable or
+    /// another job is in flight.
     pub fn sync(&mut self) -> Option<FileJob> {
         let point = self.written();
         if self.is_busy() || point == self.synced {
@@ -188,9 +189,9 @@ impl PartitionLog {
         Some(FileJob(Work::Sync(job)))
     }
 
-    /// Returns a job that durably writes a producer snapshot between rolls, so that startup has little to
-    /// replay. Returns `None` if another job is in flight or a newer snapshot exists. The snapshot's offset
-    /// may be beyond the written data, because the WAL has the rest.
+    /// Returns a job that durably writes a producer snapshot between segment rolls, so that startup has
+    /// little to replay. Returns `None` if another job is in flight or a newer snapshot exists. The
+    /// snapshot's offset may be beyond the end of the files, because the WAL holds the batches in between.
     ///
     /// The job also removes older snapshots, except those at the start of a segment.
     pub fn keep_snapshot(&mut self, snapshot: ProducerSnapshot) -> Option<FileJob> {

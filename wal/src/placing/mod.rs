@@ -1,14 +1,17 @@
 //! Direct writes: decides which large batches are written straight to their final position in the partition
 //! file, and where (core/docs/large-batches.md). Identifiers call this *placing*.
 //!
-//! Pure; part of the shard's WAL. A partition gets a direct-write region ([`Ground`]) when its files have
-//! caught up with its Raft log. From then on, the position of every entry follows from the lengths of the
-//! preceding entries.
+//! Pure; part of the shard's WAL. A partition gets a direct-write region ([`Ground`]), which is preallocated
+//! space at the end of its active segment, when its files have caught up with its Raft log. From then on, the
+//! position of every entry follows from the lengths of the preceding entries.
+//!
+//! An uncommitted batch is *replaced* when a new leader overwrites its Raft entry. A batch is *live* while
+//! recovery may still need it, so a replaced batch stays live until its replacement is durable.
 //!
 //! Invariants:
 //! - No block receives two direct writes, so a durable batch stays readable until its replacement is durable.
-//! - A Raft group's direct writes have increasing positions, and the segment ends after the last live one. A
-//!   replaced batch stays live until its replacement is durable.
+//! - A Raft group's direct writes have increasing positions, and the segment never ends before the end of the
+//!   last live batch.
 //! - An entry that would start a new segment ends the direct-write region, because the position of the next
 //!   entry is not known yet.
 
@@ -34,21 +37,21 @@ mod tests;
 pub struct Place {
     /// Base offset of the segment.
     pub segment_base: KafkaOffset,
-    /// Position of its first byte in the `.log` file.
+    /// Position of the batch's first byte in the `.log` file.
     pub position: u64,
-    /// Its length.
+    /// Length of the batch in bytes.
     pub len: u32,
 }
 
 impl Place {
-    /// The position after its last byte.
+    /// Returns the position after the batch's last byte.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.position + u64::from(self.len)
     }
 
-    /// Returns the batch's *middle*: its whole blocks after the header. Only these are written directly, as
-    /// part of the WAL write.
+    /// Returns the file range of the batch's *middle*: the whole blocks after its header. Only these blocks
+    /// are written directly, as part of the WAL write.
     #[must_use]
     pub fn middle(&self) -> Range<u64> {
         let start = (self.position + BATCH_HEADER as u64).next_multiple_of(BLOCK as u64);
@@ -65,7 +68,7 @@ impl Place {
     }
 }
 
-/// A directly written batch, whose middle is in its partition file.
+/// A directly written batch. Its whole blocks are already in the partition file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placed {
     /// The batch's Raft index.
@@ -74,12 +77,14 @@ pub struct Placed {
     pub place: Place,
 }
 
-/// The directly written batches beyond the end of a partition's files.
+/// The directly written batches that write-behind has not reached yet. They are beyond the written end of the
+/// partition's active segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlacedBehind {
     /// The batches, in index order.
     pub batches: Vec<Placed>,
-    /// The segment must not be closed or truncated before this position.
+    /// File position of the end of the last live batch. The segment must not be closed or truncated at a
+    /// lower position.
     pub end: u64,
 }
 
@@ -158,13 +163,13 @@ struct Ended;
 #[derive(Debug, Default)]
 struct GroupPlaces {
     ground: Option<Ground>,
-    /// The segment of the last direct write, and the position of its first block that has received no direct
-    /// write.
+    /// The base offset of the segment that received the last direct write, and the position in that segment
+    /// from which no block has been written directly.
     fresh: (KafkaOffset, u64),
     /// The live directly written batches that write-behind has not completed yet, in index order.
     placed: VecDeque<Placed>,
-    /// The end of the replaced batches, and the WAL write that replaces them (`None` while that write is
-    /// being filled).
+    /// The end position of the replaced batches, and the number of the WAL write that replaces them. The
+    /// number is `None` until the replacing entry is assigned to a WAL write.
     replaced: Option<(u64, Option<TurnNumber>)>,
 }
 
@@ -219,8 +224,8 @@ impl Places {
         }
     }
 
-    /// Gives a Raft group a direct-write region. `pending` yields the entries that were appended but are not
-    /// in its files yet. Does nothing if one of them starts a new segment.
+    /// Gives a Raft group a direct-write region. `pending` yields the entries that are in the Raft log but
+    /// not yet in the partition's files. Does nothing if one of these entries starts a new segment.
     pub(crate) fn give<'a>(
         &mut self,
         group: RaftGroupId,
@@ -265,8 +270,8 @@ impl Places {
         self.groups.insert(group, GroupPlaces { fresh, placed: placed.into(), ..GroupPlaces::default() });
     }
 
-    /// Returns the directly written batches that write-behind has not completed yet, given that all WAL
-    /// writes up to `durable` are durable.
+    /// Returns the directly written batches that write-behind has not completed yet. `durable` is the number
+    /// of the newest durable WAL write.
     pub(crate) fn placed(&self, group: RaftGroupId, durable: TurnNumber) -> PlacedBehind {
         let Some(own) = self.groups.get(&group) else { return PlacedBehind::default() };
         let replaced = own.replaced.filter(|(_, by)| by.is_none_or(|turn| turn > durable));
@@ -303,7 +308,7 @@ pub struct PlacedWrite {
     pub data: Bytes,
 }
 
-/// Up to two blocks of zeros.
+/// Returns `len` zero bytes. `len` must not exceed two blocks.
 pub(crate) fn zeros(len: usize) -> Bytes {
     static ZEROS: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
     Bytes::from_static(&ZEROS[..len])

@@ -40,7 +40,7 @@ fn identity() -> PartitionIdentity {
 /// Number of seeds to test.
 const SEEDS: u64 = 50;
 
-/// The machine has stopped.
+/// An error that means that the simulated machine has crashed.
 #[derive(Debug)]
 struct Stopped;
 
@@ -64,8 +64,8 @@ struct Life {
 }
 
 impl Life {
-    /// Recovers from the disk that a crash left. `known` is the Raft log after each WAL write, starting with
-    /// the last durable one.
+    /// Recovers from the disk that a crash left. `known` holds the expected Raft log after each WAL write,
+    /// from the last durable write on.
     fn begin(
         disk: SimDisk,
         seed: u64,
@@ -172,7 +172,7 @@ impl Life {
     fn step(&mut self) -> Result<(), Stopped> {
         match self.rng.random_range(0..12) {
             0..=3 => self.put(RaftIndex(self.log.len() as u64 + 1)),
-            // Another leader replaces what is not committed.
+            // A new leader replaces uncommitted entries.
             4 if self.log.len() as u64 > self.committed.0 && self.rng.random_bool(0.3) => {
                 self.term = Term(self.term.0 + 1);
                 let at = self.rng.random_range(self.committed.0..self.log.len() as u64) + 1;
@@ -261,7 +261,8 @@ impl Life {
         Ok(())
     }
 
-    /// Randomly returns `None`, or the WAL frames of these entries if all of them exist.
+    /// Returns the WAL frames of these entries. Returns `None` at random, or if one of the frames does not
+    /// exist.
     fn frames(&mut self, entries: &[LogEntry]) -> Result<Option<Vec<EntryFrame>>, Stopped> {
         if self.rng.random_bool(0.7) {
             return Ok(None);
@@ -290,7 +291,7 @@ impl Life {
         }
         for (group, range) in needs.rewrite_entries {
             let entries = self.log[*range.start() as usize - 1..*range.end() as usize].to_vec();
-            // Copying frames is what a shard does when it does not serve the group and has not read its
+            // A shard copies the frames if it does not serve the Raft group and therefore has not read its
             // batches.
             match self.frames(&entries)? {
                 Some(frames) => self.wal.rewrite_frames(group, &frames),
@@ -344,7 +345,7 @@ fn durable_entries_survive_a_crash_at_any_write() {
 #[test]
 #[expect(clippy::print_stdout, reason = "reports which seed found each bug")]
 fn crash_runs_detect_planted_bugs() {
-    // Each bug starts at a seed that has detected it before, to keep the suite fast.
+    // To keep the suite fast, the search for each bug starts at a seed that has detected it before.
     for (bug, first) in [
         (Bug::PlacedUnchecked, 26),
         (Bug::PlacedNotSynced, 3),

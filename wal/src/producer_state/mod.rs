@@ -1,14 +1,15 @@
-//! The producer state of a partition (KIP-98): the recent batches of idempotent producers, so that a batch
-//! sent twice is stored once, and their transactions (`transactions.rs`).
+//! The producer state of a partition (KIP-98). It holds the recent batches of idempotent producers, so that a
+//! batch sent twice is stored once. It also tracks the producers' transactions (`transactions.rs`).
 //!
 //! Owned by the partition, on its shard; pure. Every replica calls [`ProducerTable::apply`] for each
 //! committed batch in log order, including during replay. Only a leader calls [`ProducerTable::check`] and
 //! [`ProducerTable::propose`].
 //!
 //! Each producer id has *applied* state: the epoch and the last five batches. On a leader it also has batches
-//! *in flight*, which are proposed but not committed. A new batch is checked against the newest of both. A
-//! duplicate of an applied batch gets that batch's offset immediately. A duplicate of an in-flight batch must
-//! wait for that exact entry (index, term), because the original can still be lost until it is committed.
+//! *in flight*, which are proposed but not committed. A new batch is checked against the producer's newest
+//! batch, whether applied or in flight. A duplicate of an applied batch gets that batch's offset immediately.
+//! A duplicate of an in-flight batch must wait for that exact entry (index, term), because the original can
+//! still be lost until it is committed.
 //!
 //! Invariants:
 //! - Each producer has at most [`BATCHES_KEPT`] applied batches, oldest first, with contiguous sequence
@@ -19,8 +20,8 @@
 //!   offset on yields the same state again. Restart and catch-up both rely on this.
 //! - `in_flight` lists exactly the entries in the producers' own queues.
 //! - A new leader checks no batch before it has applied all entries of earlier terms (core/docs/safety.md,
-//!   rule 11). By the next check, every batch that [`ProducerTable::abandon_in_flight`] forgot has therefore
-//!   been applied or removed from the Raft log.
+//!   rule 11). It is therefore safe for [`ProducerTable::abandon_in_flight`] to forget batches: by the next
+//!   check, each of them has been applied or removed from the Raft log.
 
 mod producer;
 mod snapshot;
@@ -45,16 +46,16 @@ pub(crate) use snapshot::VERSION as SNAPSHOT_VERSION;
 /// Number of applied batches kept per producer. Clients have at most five in flight
 /// (`max.in.flight.requests.per.connection`).
 pub const BATCHES_KEPT: usize = 5;
-/// Default limit of producers per partition, which take about 600 MB of memory. One batch per producer fits
-/// in a Raft snapshot.
+/// Default maximum number of producers per partition. That many producers take about 600 MB of memory, and
+/// still fit in a Raft snapshot if only one batch of each is stored.
 pub const PRODUCERS_MAX_DEFAULT: usize = 2_000_000;
 /// Default of `producer.id.expiration.ms`: one day.
 pub const EXPIRATION_MS_DEFAULT: i64 = 86_400_000;
 
-/// Maximum distance at which one sequence number counts as ahead of another: half of 2^31, where sequence
-/// numbers wrap. At a greater distance it counts as behind.
+/// Maximum distance at which one sequence number counts as ahead of another. Sequence numbers wrap at 2^31,
+/// and this is half of that range. At a greater distance, the number counts as behind.
 const AHEAD_MAX: i32 = 1 << 30;
-/// Size at which the table evicts with [`Bug::ProducersEvicted`].
+/// Number of producers above which the table evicts producers when [`Bug::ProducersEvicted`] is planted.
 const PLANTED_PRODUCERS_MAX: usize = 2;
 
 /// Bounds of a [`ProducerTable`].
@@ -81,12 +82,12 @@ pub enum ProducerCheck {
     Duplicate {
         /// The original's base offset.
         base_offset: KafkaOffset,
-        /// The original's max timestamp, which is the log append time in the response if the topic uses
-        /// LogAppendTime.
+        /// The original's max timestamp. If the topic uses LogAppendTime, the response returns it as the log
+        /// append time.
         timestamp: i64,
     },
-    /// The batch has already been proposed. Acknowledge it if and only if that entry is committed in that
-    /// term.
+    /// The batch has already been proposed. Acknowledge it if and only if the entry at `index` is committed
+    /// with `term`.
     DuplicateInFlight {
         /// The original's Raft index.
         index: RaftIndex,
@@ -120,7 +121,7 @@ pub enum ProducerCheck {
 pub struct ProducerTable {
     limits: ProducerLimits,
     producers: BTreeMap<i64, Producer>,
-    /// Producer of every entry in flight, by index.
+    /// The producer id of each entry in flight, keyed by Raft index.
     in_flight: BTreeMap<RaftIndex, i64>,
     /// The log start offset.
     log_start: KafkaOffset,
@@ -247,8 +248,8 @@ impl ProducerTable {
         self.producers.get(&producer_id).is_some_and(|producer| producer.newest_epoch() == epoch)
     }
 
-    /// Whether this batch is ahead of earlier batches that have not arrived here: its base sequence is above
-    /// the expected one. For an unknown producer or a newer epoch, the expected sequence is 0.
+    /// Whether this batch has overtaken earlier batches of its producer, that is, whether its base sequence
+    /// is above the expected one. For an unknown producer or a newer epoch, the expected sequence is 0.
     #[must_use]
     pub fn is_ahead(&self, info: &BatchInfo) -> bool {
         if !is_tracked(info) {
@@ -295,7 +296,7 @@ impl ProducerTable {
     }
 
     /// Applies a committed batch. Called on every replica in log order, including during replay. `wall_ms` is
-    /// always the current time; during replay, this only delays a producer's expiry.
+    /// the current time even during replay, which can only delay a producer's expiry.
     ///
     /// A batch that is already part of the state has no effect, so a replay may begin before the offset of a
     /// snapshot.
@@ -375,9 +376,10 @@ impl ProducerTable {
         }
     }
 
-    /// Rolls the state back: forgets the batches that reach `end` or beyond, and all transaction events at or
-    /// after `start`. An aborted transaction that spans `start` is reopened, so that reapplying its marker
-    /// records its first offset again. Applying the partition log from `start` on restores everything.
+    /// Rolls the state back: forgets the batches with records at or above `end`, and all transaction events
+    /// at or above `start`. An aborted transaction that spans `start` is reopened, so that reapplying its
+    /// marker records its first offset again. Applying the partition log from `start` on restores the full
+    /// state.
     pub fn forget_from(&mut self, end: KafkaOffset, start: KafkaOffset) {
         self.as_of = KafkaOffset(0);
         self.open.retain(|(first, _)| *first < start);
@@ -405,15 +407,15 @@ impl ProducerTable {
         });
     }
 
-    /// Returns the applied state that replaying from `offset` cannot restore. It must be stored elsewhere
-    /// when the partition log below `offset` is deleted.
+    /// Returns the part of the applied state that a replay of the partition log from `offset` cannot restore.
+    /// This part must be stored elsewhere when the partition log below `offset` is deleted.
     #[must_use]
     pub fn below(&self, offset: KafkaOffset) -> Self {
         let needed = self.producers.iter().filter(|(_, producer)| producer.has_state_below(offset));
         self.part_below(offset, needed.map(|(producer_id, _)| *producer_id))
     }
 
-    /// As [`Self::below`], but only the producers with a transaction that spans `offset`.
+    /// Like [`Self::below`], but includes only the producers with a transaction that spans `offset`.
     #[must_use]
     pub fn transactions_below(&self, offset: KafkaOffset) -> Self {
         self.part_below(offset, std::iter::empty())
@@ -432,8 +434,8 @@ impl ProducerTable {
         part
     }
 
-    /// Forgets all batches of each producer but the last; returns how many producers lost some. A retry of such
-    /// a batch gets OUT_OF_ORDER_SEQUENCE_NUMBER instead of its offset.
+    /// Keeps only the last batch of each producer, and returns the number of producers that had more. A retry
+    /// of a forgotten batch gets OUT_OF_ORDER_SEQUENCE_NUMBER instead of its offset.
     pub fn keep_last_batches(&mut self) -> usize {
         let with_more = self.producers.values_mut().filter(|producer| producer.batches.len() > 1);
         with_more.map(|producer| drop(producer.batches.drain(..producer.batches.len() - 1))).count()
@@ -463,8 +465,8 @@ impl ProducerTable {
     }
 
     /// Returns, for each producer, the offset of the oldest batch or marker that its state depends on.
-    /// Compaction keeps the producer's batch headers and markers from there on, so that a replica filled from
-    /// a compacted log gets the same state.
+    /// Compaction keeps the producer's batch headers and markers from that offset on, so that a replica that
+    /// catches up from the compacted partition log rebuilds the same state.
     #[must_use]
     pub fn oldest_batches(&self) -> BTreeMap<i64, KafkaOffset> {
         self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.offsets().min()?))).collect()
@@ -478,8 +480,8 @@ impl ProducerTable {
 
     /// Removes the producers whose last *record timestamp* is older than `producer.id.expiration.ms`, as
     /// Kafka does, and returns their number. Use this only when the table is full, because clients choose the
-    /// timestamps. A replica that was filled from an old partition log has no other way to detect that its
-    /// producers are long inactive.
+    /// timestamps. It is needed on a replica that has just copied old records: there, only the timestamps
+    /// show that a producer has long been inactive.
     pub fn evict_by_timestamp(&mut self, wall_ms: i64) -> usize {
         // A batch that compaction has emptied has no timestamp.
         let time_ms = |producer: &Producer| match producer.last_timestamp {

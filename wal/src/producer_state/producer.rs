@@ -24,7 +24,8 @@ pub(super) struct Producer {
     pub(super) in_flight: VecDeque<InFlight>,
     /// The highest timestamp of the last applied batch or marker; −1 for none.
     pub(super) last_timestamp: i64,
-    /// Wall clock of the last apply. Not the batch's own timestamp, which the client chooses.
+    /// Wall-clock time at which the last batch or marker was applied. The batch's own timestamp is not used,
+    /// because the client chooses it.
     pub(super) applied_wall_ms: i64,
     /// Offset of the last marker. Snapshots of older versions do not have it.
     pub(super) marker_offset: Option<KafkaOffset>,
@@ -162,7 +163,8 @@ impl Producer {
         newest.unwrap_or(self.coordinator_epoch)
     }
 
-    /// The batch that this one repeats: same epoch, same first and last sequence number.
+    /// Looks for an earlier batch that this batch duplicates: one with the same epoch and the same first and
+    /// last sequence numbers.
     pub(super) fn find_duplicate(&self, info: &BatchInfo) -> Option<ProducerCheck> {
         let wanted = SequenceRange::of(info);
         // With write caching, many batches are in flight. The next batch in sequence cannot be a duplicate,
@@ -207,8 +209,8 @@ impl Producer {
     }
 }
 
-/// Appends to a producer's queue. The first push reserves capacity for only one element, because when there
-/// are a million producers, most of them send only one batch.
+/// Appends to a producer's queue. The first push reserves capacity for only one element. This saves memory
+/// when there are a million producers, because most of them then send only one batch.
 pub(super) fn push_sparingly<T>(queue: &mut VecDeque<T>, element: T) {
     if queue.capacity() == 0 {
         queue.reserve_exact(1);

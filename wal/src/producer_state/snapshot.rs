@@ -12,18 +12,16 @@
 //! at each restart. chronik writes one entry per kept batch, oldest first. Kafka's reader uses the last entry
 //! of each id, which is the entry that Kafka would have written; chronik's reader restores all five.
 //!
-//! Kafka stores aborted transactions in other files. Here they are in the snapshot, because they must be
-//! consistent with the producer entries. They follow the part that Kafka's reader parses.
+//! Kafka stores aborted transactions in other files. chronik stores them in the snapshot, because they must
+//! be consistent with the producer entries. They come after the part that Kafka's reader parses.
 //!
 //! Two special kinds of entry have the sequence number −1. They precede their producer's batches, so that a
-//! reader that does not know them loses nothing:
-//!
-//! | offset delta | last offset | timestamp |
-//! |---|---|---|
-//! | 0 | the producer's last marker, or −1 | the producer's last timestamp |
-//! | −1 | an offset | producers whose last batch or marker is at or above the offset may have been active at this time |
-//!
-//! The second kind lets producers expire on a node that restarts more often than `producer.id.expiration.ms`.
+//! reader that does not know these kinds loses nothing:
+//! - A *marker entry* has offset delta 0. Its last offset is the offset of the producer's last marker, or −1.
+//!   Its timestamp is the producer's last timestamp.
+//! - An *activity entry* has offset delta −1. It states that producers whose last batch or marker is at or
+//!   above its last offset may have been active at its timestamp. These entries let producers expire even on
+//!   a node that restarts more often than `producer.id.expiration.ms`.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +40,8 @@ const CRC_START: usize = 6;
 const ENTRIES_START: usize = 10;
 /// The offset delta that marks an activity entry, which records when producers were last active.
 const ACTIVITY_DELTA: i32 = -1;
-/// Number of activity entries per `producer.id.expiration.ms`. A restart delays an expiry by at most one such
-/// interval.
+/// Number of intervals into which `producer.id.expiration.ms` is divided. Each interval gets at most one
+/// activity entry, so a restart delays an expiry by at most one interval.
 const ACTIVITY_STEPS: i64 = 64;
 
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -83,7 +81,7 @@ const _: () = assert!(size_of::<FileEntry>() == 46);
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SnapshotError {
     /// The file is shorter than a header, or its size does not match the entry count.
-    #[error("producer snapshot is {have} bytes long where its header calls for {needed}")]
+    #[error("producer snapshot is {have} bytes long, but its header requires {needed} bytes")]
     WrongSize {
         /// Actual size in bytes.
         have: usize,
@@ -121,13 +119,13 @@ impl ProducerTable {
         self.encode(Vec::new(), |_| true)
     }
 
-    /// As [`Self::encode_snapshot`], with the times at which the producers were last active.
+    /// Like [`Self::encode_snapshot`], but also stores the times at which the producers were last active.
     #[must_use]
     pub fn encode_with_activity(&self) -> Vec<u8> {
         self.encode(self.activity(), |_| true)
     }
 
-    /// As [`Self::encode_snapshot`], without the producers that have no open transaction.
+    /// Like [`Self::encode_snapshot`], but includes only the producers that have an open transaction.
     #[must_use]
     pub fn encode_transactions(&self) -> Vec<u8> {
         self.encode(Vec::new(), |producer| producer.transaction_start.is_some())
@@ -140,8 +138,8 @@ impl ProducerTable {
         entries * size_of::<FileEntry>() + self.aborted.len() * size_of::<AbortedEntry>()
     }
 
-    /// For each time interval, returns the lowest last offset and the latest activity time among the
-    /// producers that were last active in it.
+    /// Returns the activity entries. Producers are grouped by the time interval in which they were last
+    /// active. Each interval yields the lowest last offset and the latest activity time of its producers.
     fn activity(&self) -> Vec<(KafkaOffset, i64)> {
         let step_ms = (self.limits.expiration_ms / ACTIVITY_STEPS).max(1);
         let mut steps: BTreeMap<i64, (KafkaOffset, i64)> = BTreeMap::new();
@@ -244,9 +242,9 @@ impl ProducerTable {
         Ok(table)
     }
 
-    /// Sets each producer's activity time to the latest time among the activity entries at or below its last
-    /// offset. These include the entry of its own interval, so a producer never expires early, even if the
-    /// clock went backwards.
+    /// Restores each producer's activity time. It is the latest time among the activity entries whose offset
+    /// is at or below the producer's last offset. One of these entries is the one for the producer's own
+    /// interval, so a producer never expires early, even if the clock went backwards.
     fn restore_activity(&mut self, mut activity: Vec<(KafkaOffset, i64)>, wall_ms: i64) {
         activity.sort_unstable();
         let mut latest_ms = i64::MIN;

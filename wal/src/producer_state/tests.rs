@@ -1,4 +1,5 @@
-//! Tests of idempotence: windows, wraps, epochs, duplicates in flight, bounds, the snapshot file.
+//! Tests of idempotence and transactions: the window of five batches, sequence wrap-around, epochs,
+//! duplicates in flight, limits and the snapshot file.
 
 use proptest::prelude::*;
 
@@ -22,7 +23,8 @@ fn table() -> ProducerTable {
     ProducerTable::new(ProducerLimits::default())
 }
 
-/// Applies `count` batches of one record each of producer 7, epoch 0, from sequence and offset 0.
+/// Returns a table to which `count` single-record batches of producer 7, epoch 0, were applied. Sequence
+/// numbers and offsets start at 0.
 fn table_with(count: i32) -> ProducerTable {
     let mut table = table();
     for number in 0..count {
@@ -112,7 +114,7 @@ fn a_new_epoch_begins_at_zero_and_fences_the_old() {
     let bumped = batch(7, 1, 0, 1, 9);
     assert_eq!(table.check(&bumped), ProducerCheck::New);
     table.propose(&bumped, RaftIndex(9), TERM);
-    // Fenced from the moment that the newer epoch is in flight.
+    // The old epoch is fenced as soon as a batch of the newer epoch is in flight.
     assert_eq!(table.check(&batch(7, 0, 3, 1, 9)), ProducerCheck::InvalidEpoch { current: 1 });
     assert_eq!(table.check(&batch(7, 0, 2, 1, 9)), ProducerCheck::InvalidEpoch { current: 1 });
     table.apply(&bumped, RaftIndex(9), 0);
@@ -129,7 +131,7 @@ fn a_batch_is_ahead_when_earlier_ones_are_not_known() {
     assert!(is_ahead(7, 0, due + 1) && is_ahead(7, 0, due + 1_000));
     assert!(!is_ahead(7, 0, due) && !is_ahead(7, 0, due - 1));
     assert!(is_ahead(7, 1, 1) && !is_ahead(7, 1, 0), "a newer epoch begins at 0");
-    assert!(is_ahead(8, 0, 1) && !is_ahead(8, 0, 0), "so does a producer that is not known");
+    assert!(is_ahead(8, 0, 1) && !is_ahead(8, 0, 0), "an unknown producer begins at 0");
     let mut wrapping = table_with(0);
     wrapping.apply(&batch(7, 0, i32::MAX, 1, 0), RaftIndex(1), 0);
     assert!(wrapping.is_ahead(&batch(7, 0, 1, 1, 1)) && !wrapping.is_ahead(&batch(7, 0, 0, 1, 1)));
@@ -336,8 +338,8 @@ proptest! {
         }
     }
 
-    /// With a client that sends in order, retries arbitrarily and sees leader changes, each batch is stored
-    /// exactly once and in order, even if in-flight entries are lost.
+    /// Simulates a client that sends in order and retries arbitrarily, across leader changes. Each batch is
+    /// stored exactly once and in order, even if in-flight entries are lost.
     #[test]
     fn each_batch_is_stored_once(steps in proptest::collection::vec((0..8u8, 0..6usize), 1..120)) {
         let mut table = table();
@@ -414,11 +416,11 @@ fn transaction_starts_only_after_verification() {
     assert_eq!(table.check(&first), ProducerCheck::NotAdmitted, "the verification is still pending");
     assert!(!table.grant_admission(7, number + 1) && table.grant_admission(7, number));
     assert_eq!(table.check(&first), ProducerCheck::New);
-    assert_eq!(table.check(&in_transaction(7, 1, 0, 0)), ProducerCheck::NotAdmitted, "another epoch");
+    assert_eq!(table.check(&in_transaction(7, 1, 0, 0)), ProducerCheck::NotAdmitted, "the verification was for another epoch");
     table.propose(&first, RaftIndex(1), TERM);
-    assert_eq!(table.check(&in_transaction(7, 0, 1, 1)), ProducerCheck::New, "open as soon as proposed");
+    assert_eq!(table.check(&in_transaction(7, 0, 1, 1)), ProducerCheck::New, "the transaction is open as soon as its first batch is proposed");
     assert_eq!(table.check(&batch(7, 0, 1, 1, 1)), ProducerCheck::OutsideTransaction);
-    assert_eq!(table.first_open(), None, "readers see what is applied");
+    assert_eq!(table.first_open(), None, "readers see only applied state");
     table.apply(&first, RaftIndex(1), 0);
     assert_eq!(table.first_open(), Some(KafkaOffset(0)));
 }
@@ -434,7 +436,7 @@ fn marker_invalidates_a_pending_verification() {
     assert!(table.has_marker_in_flight());
     assert!(!table.grant_admission(7, number), "the coordinator's reply refers to the previous transaction");
     assert_eq!(table.check(&in_transaction(7, 0, 0, 1)), ProducerCheck::NotAdmitted);
-    // A coordinator that was replaced writes no marker.
+    // A marker from a coordinator that has been replaced is rejected.
     let zombie = Marker { commits: true, coordinator_epoch: 2 };
     assert_eq!(table.check_marker(7, 0, zombie, 1), Err(MarkerRefusal::CoordinatorFenced));
     assert_eq!(table.check_marker(7, -1, marker, 1), Err(MarkerRefusal::InvalidEpoch));
@@ -452,15 +454,15 @@ fn verification_of_the_next_transaction_survives_the_previous_marker() {
     table.propose_marker(&info, marker, 2, RaftIndex(2), TERM);
     assert!(table.grant_admission(7, number));
     assert_eq!(table.check(&in_transaction(7, 1, 0, 2)), ProducerCheck::New);
-    // The marker of a transaction that never wrote to this partition has a higher epoch than its
-    // verification.
+    // The transaction was being verified, but never wrote to this partition. Its marker has a higher epoch
+    // than the verification, and so invalidates it.
     let number = table.ask_admission(8, 0);
     let info = peek(&marker.batch(8, 1, 0)).unwrap();
     table.propose_marker(&info, marker, 2, RaftIndex(3), TERM);
     assert!(!table.grant_admission(8, number));
 }
 
-/// From version 2 on the marker's epoch is one above that of the records.
+/// From transaction version 2 on, the marker's epoch is one above that of the records.
 #[test]
 fn a_late_marker_does_not_end_the_next_transaction() {
     let mut table = table();
@@ -470,7 +472,7 @@ fn a_late_marker_does_not_end_the_next_transaction() {
     assert_eq!(table.check_marker(7, 4, marker, 0), Ok(()));
     assert_eq!(table.check_marker(7, 5, marker, 2), Ok(()));
     end(&mut table, 7, 5, true, 1);
-    assert_eq!(table.check_marker(7, 5, marker, 2), Ok(()), "written once more");
+    assert_eq!(table.check_marker(7, 5, marker, 2), Ok(()), "a repeated marker is accepted");
     assert_eq!(table.check(&in_transaction(7, 5, 3, 2)), ProducerCheck::OutOfOrder { expected: 0 });
     table.apply(&in_transaction(7, 5, 0, 2), RaftIndex(3), 0);
     assert_eq!(table.check_marker(7, 5, marker, 2), Err(MarkerRefusal::InvalidEpoch));
@@ -480,7 +482,8 @@ fn a_late_marker_does_not_end_the_next_transaction() {
 #[test]
 fn aborted_transactions_are_listed_for_the_read_range() {
     let mut table = table();
-    // Producer 1 writes at 0 and 2 and aborts at 5; producer 2 writes at 1 and 3, aborts at 4; 3 commits.
+    // Producer 1 writes at offsets 0 and 2, and aborts at 5. Producer 2 writes at 1 and 3, and aborts at 4.
+    // Producer 3 commits.
     for (offset, producer, sequence) in [(0, 1, 0), (1, 2, 0), (2, 1, 1), (3, 2, 1)] {
         table.apply(&in_transaction(producer, 0, sequence, offset), RaftIndex(offset as u64 + 1), 0);
     }
@@ -526,10 +529,10 @@ fn an_open_transaction_is_never_forgotten() {
     // If the partition log has lost its end, the remaining records determine which transactions are open.
     let mut cut = read.clone();
     cut.forget_from(KafkaOffset(9), KafkaOffset(0));
-    assert_eq!(cut.first_open(), None, "replaying the partition log restores it");
+    assert_eq!(cut.first_open(), None, "the transaction is forgotten, because a replay of the partition log restores it");
     cut = read;
     cut.forget_from(KafkaOffset(9), KafkaOffset(5));
-    assert_eq!(cut.first_open(), Some(KafkaOffset(0)), "its records are deleted");
+    assert_eq!(cut.first_open(), Some(KafkaOffset(0)), "the transaction stays open, because a replay cannot restore it");
 }
 
 /// Offsets that are committed in a transaction have no sequence numbers.
@@ -561,7 +564,7 @@ fn state_beyond_the_log_end_is_forgotten() {
     assert_eq!(
         cut.check(&batch(7, 0, 6, 1, 0)),
         ProducerCheck::New,
-        "replaying the partition log restores it"
+        "the batch is forgotten, because a replay of the partition log restores it"
     );
     // Reapplying the batches restores the original state.
     for offset in [6, 7] {
@@ -623,7 +626,8 @@ proptest! {
     }
 }
 
-/// The marker of the transaction at offset 0 is compacted away, so the next one looks like its continuation.
+/// Compaction has removed the marker of the transaction that began at offset 0, so the producer's next
+/// transaction looks like a continuation of that transaction.
 #[test]
 fn compaction_ends_only_the_part_of_a_transaction_that_it_has_covered() {
     let mut table = table();

@@ -1,5 +1,5 @@
-//! The transactions of one partition: the open ones, the aborted ones, and which producers may start one. An
-//! *admission* is the verification of a new transaction with its coordinator.
+//! The transactions of one partition: the open ones, the aborted ones, and which producers may start one. In
+//! identifiers, an *admission* is the verification of a new transaction with its coordinator.
 //!
 //! ```text
 //! first batch ─▶ verification with the coordinator ─▶ open: the last stable offset stops here ─▶ marker
@@ -99,9 +99,9 @@ impl ProducerTable {
         }
     }
 
-    /// Validates a marker that this leader is asked to write. With `version` 2 and later, the marker's epoch
-    /// is higher than that of the transaction's records, which distinguishes a delayed marker from the next
-    /// transaction's marker.
+    /// Validates a marker that this leader is asked to write. `version` is the transaction version. From
+    /// version 2 on, the marker's epoch is higher than that of the transaction's records. This distinguishes
+    /// a delayed marker from the next transaction's marker.
     ///
     /// # Errors
     /// [`MarkerRefusal`].
@@ -127,8 +127,9 @@ impl ProducerTable {
     }
 
     /// Records a marker that Raft has accepted at (`index`, `term`). This invalidates any verification of the
-    /// transaction that it ends. `version` is as in [`Self::check_marker`]: with version 2 and later, the
-    /// marker already has the epoch of the next transaction, which may be waiting for verification.
+    /// transaction that the marker ends. `version` is the transaction version, as in [`Self::check_marker`].
+    /// From version 2 on, the marker has the epoch of the next transaction, so a verification with that epoch
+    /// stays valid.
     pub fn propose_marker(
         &mut self,
         info: &BatchInfo,
@@ -223,7 +224,8 @@ impl ProducerTable {
         within
     }
 
-    /// The aborted transactions by producer and offset of the marker, for compaction.
+    /// Returns the first offset of each aborted transaction, keyed by producer id and marker offset. Used by
+    /// compaction.
     #[must_use]
     pub fn aborted_by_producer(&self) -> BTreeMap<(i64, KafkaOffset), KafkaOffset> {
         let entry =
@@ -245,8 +247,9 @@ impl ProducerTable {
     }
 
     /// Ends the open transactions that began below `below`, the offset up to which the partition is
-    /// compacted. Compaction covers only transactions that have ended, so it must have removed their markers.
-    /// If the producer has since written at or above that offset, that part stays open until its own marker.
+    /// compacted. Compaction covers only transactions that have ended, so these transactions appear open only
+    /// because compaction removed their markers. If the producer has since written at or above `below`, its
+    /// transaction is treated as beginning at `below`, and stays open until the next marker.
     pub fn end_compacted(&mut self, below: KafkaOffset) {
         // Below the log start, an open transaction does not block compaction.
         if below <= self.log_start {

@@ -81,14 +81,14 @@ impl BatchBuilder {
         self
     }
 
-    /// Marks it as part of a transaction.
+    /// Marks the batch as part of a transaction.
     #[must_use]
     pub fn transactional(mut self) -> Self {
         self.flags |= TRANSACTIONAL_BIT;
         self
     }
 
-    /// Marks it as a control batch.
+    /// Marks the batch as a control batch.
     #[must_use]
     pub fn control(mut self) -> Self {
         self.flags |= CONTROL_BIT;
@@ -120,7 +120,8 @@ impl BatchBuilder {
             self.base_timestamp = timestamp;
         }
         self.max_timestamp = self.max_timestamp.max(timestamp);
-        // Wrapping, so that no pair of timestamps panics; the reader's addition is checked.
+        // The subtraction wraps, so that no pair of timestamps causes a panic. The reader checks for overflow
+        // when it adds the delta.
         let timestamp_delta = timestamp.wrapping_sub(self.base_timestamp);
         let offset_delta = i64::from(self.count);
         self.count += 1;
@@ -136,7 +137,7 @@ impl BatchBuilder {
         self
     }
 
-    /// Records pushed so far.
+    /// Returns the number of records pushed so far.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count as usize
@@ -214,8 +215,8 @@ pub(super) fn seal(
     Ok(batch)
 }
 
-/// Writes a record up to its headers; the caller appends their `header_bytes` bytes. `deltas` is the
-/// timestamp delta and the offset delta.
+/// Writes all fields of a record except its headers. The caller then appends the headers, which must be
+/// `header_bytes` long. `deltas` is the timestamp delta and the offset delta.
 #[inline]
 pub(super) fn put_record(
     output: &mut BytesMut,

@@ -39,9 +39,10 @@ pub fn write_records(batch: &[u8], out: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Redacts a quoted value if it is a metadata log command that stores a password. The fields that end in
-/// `_key` are hidden, because the password could be guessed from them and dumps are often shared. The command
-/// is recognized by its content, since its file may have been copied anywhere.
+/// Redacts a quoted value if it is a metadata log command that stores a SCRAM credential. The fields that end
+/// in `_key` are hidden, because the password could be guessed from them and dumps are often shared. The
+/// command is recognized by its content rather than by the file's path, because the file may have been copied
+/// anywhere.
 fn without_verifiers(value: String) -> String {
     const BEFORE: &str = r#"_key\":\""#;
     if !value.starts_with(r#""{\"version\":"#) || !value.contains(r#"\"stored_key\":"#) {

@@ -113,15 +113,15 @@ impl<'r> IntoIterator for &'r Records<'_> {
 /// One record, whose fields borrow from the batch's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Its offset.
+    /// The record's offset.
     pub offset: KafkaOffset,
-    /// Its offset minus the batch's base offset.
+    /// The record's offset minus the batch's base offset.
     pub offset_delta: i32,
-    /// Its timestamp in ms; with LogAppendTime the batch's max timestamp.
+    /// The record's timestamp in ms. With LogAppendTime, this is the batch's max timestamp.
     pub timestamp: i64,
     /// Key, if not null.
     pub key: Option<&'a [u8]>,
-    /// Value; null is a tombstone.
+    /// The value, or `None` for a tombstone.
     pub value: Option<&'a [u8]>,
     /// Headers, already checked.
     pub headers: Headers<'a>,
@@ -160,7 +160,7 @@ impl<'a> Iterator for Headers<'a> {
     }
 }
 
-/// Iterator of [`Records::iter`]. After an error it ends.
+/// The iterator returned by [`Records::iter`]. It ends after the first error.
 #[derive(Clone, Debug)]
 pub struct RecordIter<'a> {
     reader: Reader<'a>,
@@ -201,18 +201,18 @@ impl<'a> RecordIter<'a> {
     }
 
     fn parse(&mut self) -> Result<Record<'a>, &'static str> {
-        let length = self.reader.varint().ok_or("its length is cut short")?;
+        let length = self.reader.varint().ok_or("its length is truncated")?;
         let length = usize::try_from(length).map_err(|_| "its length is negative")?;
         let bytes = self.reader.take(length).ok_or("it is longer than the batch")?;
         let mut record = Reader::new(bytes);
-        record.take(1).ok_or("its attributes are cut short")?;
-        let timestamp_delta = record.varlong().ok_or("its timestamp is cut short")?;
-        let offset_delta = record.varint().ok_or("its offset is cut short")?;
+        record.take(1).ok_or("its attributes are truncated")?;
+        let timestamp_delta = record.varlong().ok_or("its timestamp is truncated")?;
+        let offset_delta = record.varint().ok_or("its offset is truncated")?;
         if offset_delta <= self.last_delta || offset_delta > self.info.last_offset_delta {
             return Err("its offset is out of order");
         }
-        let key = record.nullable_bytes().ok_or("its key is cut short")?;
-        let value = record.nullable_bytes().ok_or("its value is cut short")?;
+        let key = record.nullable_bytes().ok_or("its key is truncated")?;
+        let value = record.nullable_bytes().ok_or("its value is truncated")?;
         let headers = parse_headers(&mut record)?;
         Ok(Record {
             offset: self.info.base_offset.plus(i64::from(offset_delta)),
@@ -244,7 +244,7 @@ impl<'a> Iterator for RecordIter<'a> {
 
 /// Parses the headers, which must fill the rest of the record.
 fn parse_headers<'a>(record: &mut Reader<'a>) -> Result<Headers<'a>, &'static str> {
-    let count = record.varint().ok_or("its header count is cut short")?;
+    let count = record.varint().ok_or("its header count is truncated")?;
     let count = usize::try_from(count).map_err(|_| "its header count is negative")?;
     let bytes = record.rest();
     // A header takes at least two bytes. Check this first, so that a malicious count cannot cause a long
@@ -253,7 +253,7 @@ fn parse_headers<'a>(record: &mut Reader<'a>) -> Result<Headers<'a>, &'static st
         return Err("the record is too small for its header count");
     }
     for _ in 0..count {
-        read_header(record).ok_or("a header is cut short")?;
+        read_header(record).ok_or("a header is truncated")?;
     }
     if !record.rest().is_empty() {
         return Err("bytes follow its headers");

@@ -1,4 +1,4 @@
-//! The partition of a record with a key, for producers.
+//! Kafka's default partitioner for records with a key. Used by producers.
 
 /// Returns the partition of a key as the Java client computes it: murmur2 with the sign bit cleared, modulo
 /// the number of partitions.

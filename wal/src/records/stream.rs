@@ -13,20 +13,20 @@ use crate::types::KafkaOffset;
 /// Size of the output buffer.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Maximum decompressed size of a batch. No client holds more than 2 GiB in one buffer, and that much takes a
-/// helper thread several seconds.
+/// Maximum decompressed size of a batch. No client holds more than 2 GiB in one buffer, and decompressing
+/// that much takes a helper thread several seconds.
 pub const STREAMED_BYTES_MAX: u64 = 2 << 30;
 
 /// The fields of a record that streaming reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Glimpse {
-    /// Its offset.
+    /// The record's offset.
     pub offset: KafkaOffset,
-    /// Its offset minus the batch's base offset.
+    /// The record's offset minus the batch's base offset.
     pub offset_delta: i32,
-    /// Its timestamp in ms; with LogAppendTime the batch's max timestamp.
+    /// The record's timestamp in ms. With LogAppendTime, this is the batch's max timestamp.
     pub timestamp: i64,
-    /// Whether it has a key.
+    /// Whether the record has a key.
     pub has_key: bool,
 }
 
@@ -149,16 +149,16 @@ impl<'d> Source<'d> {
     fn record(&mut self, info: &BatchInfo, last_delta: i32) -> Result<Glimpse, Flaw> {
         // The length field is not counted in the record's length.
         self.left = usize::MAX;
-        let length = self.varint("its length is cut short")?;
+        let length = self.varint("its length is truncated")?;
         self.left = usize::try_from(length).map_err(|_| Flaw::Record("its length is negative"))?;
-        self.skip(1, "its attributes are cut short")?;
-        let timestamp_delta = self.varlong("its timestamp is cut short")?;
-        let offset_delta = self.varint("its offset is cut short")?;
+        self.skip(1, "its attributes are truncated")?;
+        let timestamp_delta = self.varlong("its timestamp is truncated")?;
+        let offset_delta = self.varint("its offset is truncated")?;
         if offset_delta <= last_delta || offset_delta > info.last_offset_delta {
             return Err(Flaw::Record("its offset is out of order"));
         }
-        let has_key = self.skip_nullable("its key is cut short")?;
-        self.skip_nullable("its value is cut short")?;
+        let has_key = self.skip_nullable("its key is truncated")?;
+        self.skip_nullable("its value is truncated")?;
         self.skip_headers()?;
         let timestamp = match info.timestamp_type() {
             TimestampType::LogAppendTime => info.max_timestamp,
@@ -172,8 +172,8 @@ impl<'d> Source<'d> {
     }
 
     fn skip_headers(&mut self) -> Result<(), Flaw> {
-        const CUT: &str = "a header is cut short";
-        let count = self.varint("its header count is cut short")?;
+        const CUT: &str = "a header is truncated";
+        let count = self.varint("its header count is truncated")?;
         let count = usize::try_from(count).map_err(|_| Flaw::Record("its header count is negative"))?;
         // A header takes at least two bytes. Check this first, so that a malicious count cannot cause a long
         // loop.
@@ -224,7 +224,7 @@ impl<'d> Source<'d> {
         Ok(self.piece[self.at - 1])
     }
 
-    /// As `varint::Reader::unsigned`.
+    /// Reads an unsigned varint, like `varint::Reader::unsigned`.
     fn unsigned(&mut self, bytes_max: u32, cut: &'static str) -> Result<u64, Flaw> {
         let mut value = 0;
         for place in 0..bytes_max {

@@ -130,7 +130,7 @@ fn a_compacted_batch_with_gaps_is_read() {
     let mut builder = BatchBuilder::new().base_offset(KafkaOffset(10));
     builder.push(1, Some(b"a"), None).push(2, Some(b"b"), None);
     let mut batch = builder.build().unwrap();
-    // The second record's offset delta, from 1 to 5.
+    // Change the second record's offset delta from 1 to 5.
     let at = batch.len() - 5;
     assert_eq!(batch[at], 2);
     batch[at] = 10;
@@ -151,13 +151,13 @@ fn malformed_records_end_the_reading() {
     for (at, byte, reason) in [
         (0, 0x01, "its length is negative"),
         (0, 0x7e, "it is longer than the batch"),
-        (0, 0x00, "its attributes are cut short"),
-        (0, 0x02, "its timestamp is cut short"),
+        (0, 0x00, "its attributes are truncated"),
+        (0, 0x02, "its timestamp is truncated"),
         (3, 0x02 + 0x02, "its offset is out of order"),
         (3, 0x01, "its offset is out of order"),
-        (4, 0x40, "its key is cut short"),
-        (8, 0x40, "its value is cut short"),
-        (8, 0x0c, "its header count is cut short"),
+        (4, 0x40, "its key is truncated"),
+        (8, 0x40, "its value is truncated"),
+        (8, 0x0c, "its header count is truncated"),
         (14, 0x01, "its header count is negative"),
         (14, 0x7e, "the record is too small for its header count"),
         (8, 0x08, "its header count is negative"),
@@ -270,7 +270,8 @@ proptest! {
         prop_assert_eq!(read, records);
     }
 
-    /// Corruption after the header, as compaction or a reader that skips the CRC check would encounter it.
+    /// Corrupts the bytes after the header. Compaction, or a reader that skips the CRC check, may encounter
+    /// such a batch.
     #[test]
     fn corrupt_payloads_never_panic(
         at in 0..1000usize, byte: u8, name in 0..5usize, cut in 0..40usize,

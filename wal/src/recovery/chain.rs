@@ -38,11 +38,11 @@ struct Replay<'a> {
     builder: GroupBuilder,
     damage: DamagedGroups,
     live: Vec<LiveSegment>,
-    /// Losses that the segments in `live` do not reveal. Each has the number of live segments before it and,
-    /// if known, the sequence number of the missing segment.
+    /// Losses that a later startup could not detect from the segments in `live` alone. Each item holds the
+    /// number of live segments before the loss and, if known, the sequence number of the missing segment.
     gaps: Vec<(usize, Option<WalSeq>)>,
     last: TurnNumber,
-    /// The highest WAL write number in any valid turn header, including those of torn writes.
+    /// The highest WAL write number in any valid write header, including the headers of torn writes.
     newest_seen: TurnNumber,
     torn_tail: bool,
 }
@@ -77,7 +77,8 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
     replay.run(oldest_live, newest_claimed);
     let newest = replay.sound.keys().next_back().copied().max(newest_claimed).unwrap_or_default();
     let (groups, ledger) = replay.builder.finish(&mut replay.damage);
-    // No segment ever gets the sequence number of a gap, so every later startup finds that segment missing.
+    // A gap's sequence number is never assigned to a real segment, so every later startup finds that segment
+    // missing.
     let unused = WalSeq(newest.max(oldest_live).0.saturating_add(1));
     let is_taken = replay.gaps.iter().any(|(_, sequence)| sequence.is_none());
     Recovered {
@@ -125,7 +126,8 @@ impl Replay<'_> {
         self.gaps.push((self.live.len(), None));
     }
 
-    /// Returns the newest live segment that a recovery opened, with its list of earlier segments.
+    /// Returns the newest live segment that begins with an `Opened` frame, and that frame's list of earlier
+    /// segments.
     fn newest_opened(&mut self, oldest_live: WalSeq) -> Option<(WalSeq, Vec<OpenedSegment>)> {
         for (&sequence, sound) in self.sound.range(oldest_live..).rev() {
             let mut scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, sequence, sound.len);
@@ -192,9 +194,9 @@ impl Replay<'_> {
         })
     }
 
-    /// Replays the WAL writes of a segment up to `live.end`. `durable` is the newest write that other
-    /// segments show to have been durable. Returns the position where the valid data ends, and whether it
-    /// ends with an end frame.
+    /// Replays the WAL writes of a segment up to `live.end`. `durable` is the newest WAL write that was
+    /// durable according to other segments. Returns the position where the valid data ends, and whether the
+    /// data ends with an end frame.
     fn replay_segment(&mut self, live: LiveSegment, sound: Sound<'_>, durable: TurnNumber) -> (u64, bool) {
         let mut scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, live.sequence, live.end);
         let accepted = durable == TurnNumber(u64::MAX);
@@ -246,8 +248,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Verifies the directly written batches of a WAL write that is itself complete. If the next WAL write
-    /// exists, they were durable and need no check.
+    /// Verifies the directly written batches of a WAL write whose frames are all valid. If the next WAL write
+    /// exists, the batches were durable and need no check.
     fn with_placed(&self, scan: &SegmentScan<'_>, position: u64, turn: TurnInfo) -> Found {
         let is_placed = |frame: &ScannedFrame<'_>| frame.info.kind == FrameKind::Placed;
         if !scan.frames(position, turn).any(|frame| is_placed(&frame))
@@ -285,8 +287,9 @@ impl Replay<'_> {
         if missing.is_empty() { Found::Whole(turn) } else { Found::BadFrames(turn, Some(missing)) }
     }
 
-    /// Handles a position without a valid WAL write. The WAL ends here, unless a later write proves that one
-    /// existed, which means corruption.
+    /// Handles a position without a valid WAL write. Normally the WAL ends here. If a later write proves that
+    /// a durable write existed at this position, the WAL is corrupt, and the later write's position is
+    /// returned.
     fn skip_to_later(
         &mut self,
         scan: &SegmentScan<'_>,

@@ -37,8 +37,8 @@ pub fn is_segment(disk: &dyn Disk, path: &Path) -> bool {
 
 /// Writes one line for the segment, for each WAL write and for each frame. Entries show group, index, term
 /// and offset. Group states show term, vote, commit index and log start. If requested, the records of each
-/// batch follow. Memory use is bounded by one WAL write. The dump ends where no later write follows. Corrupt
-/// frames are reported with their write.
+/// batch follow. Memory use is bounded by one WAL write. The dump ends at the first position without a valid
+/// write header. Corrupt frames are reported with their WAL write.
 ///
 /// # Errors
 /// [`DumpError`].

@@ -18,8 +18,8 @@ struct Building {
 }
 
 impl Building {
-    /// Applies a log start. After retention, this removes the oldest entries. After a snapshot that is beyond
-    /// the Raft log or conflicts with it, this removes all entries.
+    /// Applies a new log start. If it comes from retention, this removes the oldest entries. If it comes from
+    /// a snapshot that is ahead of the Raft log or conflicts with it, this removes all entries.
     fn start_log_at(&mut self, start: &LogStart) {
         let contradicts = self.entries.get(&start.index).is_some_and(|entry| entry.term != start.term);
         if contradicts {
@@ -114,8 +114,8 @@ impl GroupBuilder {
         building.entries.insert(info.index, location);
     }
 
-    /// Applies a checkpoint. It covers all groups, so it replaces the previous one. Entries up to its flush
-    /// points are dropped.
+    /// Applies a checkpoint. A checkpoint covers all Raft groups, so it replaces the previous checkpoint.
+    /// Entries up to its flush points are dropped.
     fn checkpoint(&mut self, points: Vec<(RaftGroupId, FlushPoint)>) {
         self.flushed = points.into_iter().collect();
         for (group, point) in &self.flushed {

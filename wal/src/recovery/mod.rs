@@ -1,28 +1,32 @@
-//! WAL recovery: reads the slots of a shard's WAL at startup and reconstructs the durable state of each Raft
-//! group.
+//! WAL recovery: reads a shard's WAL at startup and reconstructs the durable state of each Raft group.
 //!
 //! Read-only; runs through the blocking [`Disk`] before the node serves requests. Record bytes are verified
 //! but not kept: entries are returned as [`EntryLocation`]s and read on demand with [`EntryReader`]. Memory
-//! use is therefore about 100 bytes per entry after the newest checkpoint's flush points, regardless of the
-//! entries' size.
+//! use is therefore about 100 bytes for each entry that the newest checkpoint does not cover, regardless of
+//! the entry's size.
 //!
-//! The decisions of recovery (core/docs/safety.md, rules 1 to 4):
-//! - A slot's header block gives its sequence number and the oldest segment that was live when it was
-//!   written. Segments are replayed in sequence order. Replay starts at the newest segment that a recovery
-//!   opened, whose first frame lists the valid parts of the earlier segments, or else at the oldest live
-//!   segment. A segment with an end frame must have a successor.
-//! - A WAL write (turn) is applied completely or not at all. A write that fails verification is a torn tail
-//!   if no later write exists, and the WAL then ends before it. It is corruption if a later write exists,
-//!   whose durable mark shows that the earlier writes were durable. It is also corruption if the segment has
-//!   a successor, or if an earlier recovery accepted the write.
+//! A *slot* is a file that holds one WAL segment at a time. A segment is *live* while it holds data that
+//! recovery needs. Each WAL write (turn) carries a *durable mark*: the number of the newest write that was
+//! durable when this write was created.
+//!
+//! Recovery follows these rules (core/docs/safety.md, rules 1 to 4):
+//! - A segment's header block holds its sequence number, and that of the oldest segment that was live at the
+//!   time. Segments are replayed in sequence order. Each startup begins a new segment with an `Opened` frame,
+//!   which lists the valid parts of the earlier segments. Replay follows the newest such list. If there is
+//!   none, it starts at the oldest live segment. A segment with an end frame must have a successor.
+//! - A WAL write is applied completely or not at all. If a write fails verification and no later write
+//!   exists, it is a torn tail, and the WAL ends before it. If a later write exists, that write's durable
+//!   mark proves that the failed write was durable, so the failure is corruption. It is also corruption if
+//!   the segment has a successor, or if an earlier recovery accepted the write.
 //! - A WAL write is complete only if its directly written batches are in their partition files. Recovery
-//!   checks these batches unless a later write proves that this one was durable.
-//! - If the frame headers of a corrupt write verify, only the groups of the bad frames are marked corrupt.
-//!   Any other corrupt write marks all groups of the shard, as does a missing segment, a corrupt header of a
-//!   live segment, or an unreadable sector. A corrupt header in a slot without a live segment is harmless.
-//! - Nothing is ever appended to a recovered segment: `ShardWal::open` starts a new one. For each loss that
-//!   the remaining segments would not reveal, the new segment's first frame lists a nonexistent segment, so
-//!   that later startups detect the loss too.
+//!   checks these batches unless a later write proves that the write was durable.
+//! - If the frame headers of a corrupt write are valid, only the Raft groups of the corrupt frames are marked
+//!   corrupt. Any other corrupt write marks all Raft groups of the shard. So does a missing segment, a
+//!   corrupt header of a live segment, or an unreadable sector. A corrupt header in a slot without a live
+//!   segment is harmless.
+//! - Nothing is ever appended to a recovered segment: `ShardWal::open` starts a new one. Some losses cannot
+//!   be detected again from the remaining segments. For each of them, the `Opened` frame lists a segment that
+//!   does not exist, so that later startups detect the loss too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -51,41 +55,41 @@ const SLOTS_MAX: usize = 65_536;
 /// The location of an entry in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryLocation {
-    /// Its index in the Raft log.
+    /// The entry's index in the Raft log.
     pub index: RaftIndex,
-    /// Its term.
+    /// The entry's term.
     pub term: Term,
-    /// As [`crate::entry::LogEntry::base_offset`].
+    /// Same as [`crate::entry::LogEntry::base_offset`].
     pub base_offset: KafkaOffset,
-    /// The segment.
+    /// Sequence number of the WAL segment that holds the entry.
     pub sequence: WalSeq,
-    /// Position of its frame in the segment.
+    /// Position of the entry's frame in the segment.
     pub position: u32,
-    /// Bytes of its payload.
+    /// Size of the frame's payload in bytes.
     pub len: u32,
     /// The slot that holds the segment.
     pub slot: u32,
     /// The kind of entry.
     pub kind: EntryKind,
-    /// For a directly written batch, its location in the partition file. The frame then holds only its two
-    /// ends.
+    /// For a directly written batch, its location in the partition file. The frame then holds only the first
+    /// and last bytes of the batch.
     pub place: Option<Place>,
 }
 
 /// The recovered state of one Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// Its newest state; none when the WAL holds none.
+    /// The group's newest state, or `None` if the WAL holds none.
     pub state: Option<GroupState>,
     /// The flush point in the newest checkpoint. The group's partition files must be truncated there.
     pub flushed: Option<FlushPoint>,
-    /// Entries after the flush point and the log start, consecutive.
+    /// The consecutive entries that follow both the flush point and the log start.
     pub entries: Vec<EntryLocation>,
-    /// Entries after a gap, which indicates corruption. Useful only to a repair that finds the missing
-    /// entries in the partition's files.
+    /// Entries that follow a gap in the Raft indexes. A gap indicates corruption, so these entries are useful
+    /// only if a repair finds the missing entries in the partition's files.
     pub stranded: Vec<EntryLocation>,
-    /// The highest index known to be committed. May be beyond the last entry, because an entry can commit on
-    /// the followers' disks before it reaches the leader's.
+    /// The highest index known to be committed. May be beyond the last entry, because the followers can form
+    /// a majority before the entry reaches the leader's disk.
     pub commit: RaftIndex,
 }
 
@@ -99,20 +103,20 @@ impl RecoveredGroup {
 }
 
 /// The Raft groups whose durable data was lost or corrupted. A replica of such a group must neither vote nor
-/// acknowledge under its old id (core/docs/safety.md, rule 8).
+/// acknowledge entries under its old peer id (core/docs/safety.md, rule 8).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamagedGroups {
-    /// The reason why all groups of the shard are suspect, if they are.
+    /// If all Raft groups of the shard may have lost data, the reason.
     pub all: Option<String>,
-    /// Individual suspect groups, each with its reason.
+    /// Individual Raft groups that may have lost data, each with the reason.
     pub groups: BTreeMap<RaftGroupId, String>,
-    /// Groups that were removed or reset after the corruption that affects all groups, and are therefore
-    /// valid.
+    /// Exceptions to `all`: Raft groups that were removed or reset later in the WAL than the corruption, and
+    /// are therefore valid.
     pub sound: BTreeSet<RaftGroupId>,
 }
 
 impl DamagedGroups {
-    /// Returns why a group is suspect, or `None` if it is valid.
+    /// Returns why a Raft group may have lost data, or `None` if it is valid.
     #[must_use]
     pub fn reason(&self, group: RaftGroupId) -> Option<&str> {
         if let Some(reason) = self.groups.get(&group) {
@@ -149,7 +153,7 @@ impl DamagedGroups {
 /// The result of recovery.
 #[derive(Debug)]
 pub struct Recovered {
-    /// Every group that the WAL knows and that was not removed.
+    /// Every Raft group that occurs in the WAL and was not removed.
     pub groups: BTreeMap<RaftGroupId, RecoveredGroup>,
     /// The groups affected by corruption.
     pub damage: DamagedGroups,
@@ -157,7 +161,8 @@ pub struct Recovered {
     pub last_turn: TurnNumber,
     /// Whether the last segment ends with what looks like a torn write. Used for the server log.
     pub torn_tail: bool,
-    /// The machine stopped while the write cache was in use, so batches that were only there may be gone.
+    /// Whether the machine stopped while the write cache was in use. Batches that existed only in the write
+    /// cache may then be lost.
     pub has_lost_cache: bool,
     pub(crate) live: Vec<LiveSegment>,
     /// Sequence numbers of missing segments, each with the number of live segments before it.
@@ -204,7 +209,8 @@ pub(crate) struct Slot {
     pub(crate) number: u32,
     pub(crate) file_len: u64,
     pub(crate) header: Result<SegmentInfo, HeaderFault>,
-    /// If the header is corrupt: the sequence number in the first turn header, if that header verifies.
+    /// If the segment header is corrupt: the segment's sequence number according to the header of its first
+    /// WAL write, if that header is valid.
     pub(crate) claimed: Option<WalSeq>,
     file: std::sync::Arc<dyn DiskFile>,
 }

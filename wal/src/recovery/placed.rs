@@ -1,5 +1,5 @@
-//! Reads back directly written batches (core/docs/large-batches.md): the middle from the partition file, and
-//! the two ends from the WAL frame.
+//! Reads back directly written batches (core/docs/large-batches.md). A batch's whole blocks come from the
+//! partition file, and its first and last bytes from the WAL frame.
 
 use std::io;
 use std::path::Path;
@@ -18,8 +18,8 @@ pub(super) enum Whole {
     NoFile,
 }
 
-/// Reassembles a directly written batch. `is_doubtful` means that its WAL write may not have been durable;
-/// the file is then synced first.
+/// Reassembles a directly written batch. Set `is_doubtful` if the batch's WAL write may not have been
+/// durable. The partition file is then synced before it is read.
 ///
 /// # Errors
 /// If a disk operation fails.

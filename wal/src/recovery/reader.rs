@@ -77,8 +77,8 @@ impl<'a> EntryReader<'a> {
         WalError::Entry { group: group.0, index: location.index.0, path, why }
     }
 
-    /// Reads the frame of the entry at `location`. For a directly written batch, the payload is the batch's
-    /// location and its two ends.
+    /// Reads the frame of the entry at `location`. For a directly written batch, the payload holds only the
+    /// batch's location and its first and last bytes.
     ///
     /// # Errors
     /// If the disk fails, or if the frame differs from the one that recovery found.

@@ -1,5 +1,5 @@
-//! Reads the WAL writes (turns) of one segment and determines which are complete. Memory use is one window of
-//! the file plus one WAL write.
+//! Reads the WAL writes (turns) of one segment and determines which are complete. Memory use is one read
+//! buffer (the *window*) plus one WAL write.
 //!
 //! Startup reads the whole WAL once, one window at a time. The reads bypass the page cache, as WAL writes do.
 
@@ -18,8 +18,8 @@ use crate::types::{RaftGroupId, TurnNumber, WalSeq};
 /// Number of bytes read at a time when searching for a later WAL write.
 const SEARCH_STEP: usize = 1 << 20;
 
-/// Size of every window after the first. It holds several of the largest WAL writes, except those with one
-/// huge batch.
+/// Size of every window after the first. Such a window holds several WAL writes of maximum size. Only a write
+/// that consists of one huge batch may exceed it.
 const WINDOW_BYTES: usize = 8 << 20;
 /// Size of a segment's first window. It is small because in many segments only the first WAL write is read.
 const FIRST_WINDOW_BYTES: usize = 256 << 10;
@@ -31,7 +31,7 @@ const _: () =
 pub(super) struct ScannedFrame<'a> {
     pub(super) info: FrameInfo,
     pub(super) payload: &'a [u8],
-    /// Position of its header in the segment.
+    /// Position of the frame's header in the segment.
     pub(super) position: u64,
 }
 
@@ -39,9 +39,10 @@ pub(super) struct ScannedFrame<'a> {
 pub(super) enum Found {
     /// A complete, valid WAL write. Its frames are in the buffer.
     Whole(TurnInfo),
-    /// A valid turn header with some corrupt frames. Their groups are known if the frame headers are valid.
+    /// A WAL write with a valid header and some corrupt frames. The Raft groups of these frames are known if
+    /// the frame headers are valid.
     BadFrames(TurnInfo, Option<Vec<RaftGroupId>>),
-    /// No turn header of this segment, or the header of an older WAL write.
+    /// No valid write header of this segment, or only the header of an older WAL write.
     Nothing,
     /// The disk returned a read error.
     Unreadable(io::Error),
@@ -52,7 +53,7 @@ pub(super) struct SegmentScan<'a> {
     pub(super) file: &'a dyn DiskFile,
     pub(super) seed: u32,
     pub(super) sequence: WalSeq,
-    /// Bytes that may be read.
+    /// Position up to which the file may be read.
     pub(super) limit: u64,
     /// The buffered part of the file, and its range in the file.
     window: Option<AlignedBuffer>,
@@ -193,7 +194,7 @@ impl<'a> SegmentScan<'a> {
         })
     }
 
-    /// Returns the position of the first turn header at or after `from` whose durable mark is above `last`.
+    /// Returns the position of the first WAL write at or after `from` whose durable mark is above `last`.
     pub(super) fn later_turn(&self, from: u64, last: TurnNumber) -> io::Result<Option<u64>> {
         let mut buffer = vec![0; SEARCH_STEP.min(usize::try_from(self.limit).unwrap_or(SEARCH_STEP))];
         let mut at = from;
@@ -222,8 +223,8 @@ impl<'a> SegmentScan<'a> {
 
     /// Returns the highest durable mark in the headers of this segment's first two WAL writes.
     ///
-    /// Two are read because the first may be invalid. If it was torn by a crash during recovery, there is no
-    /// second write. If it was corrupted later, the second write provides the mark.
+    /// Two headers are read because the first may be invalid. If the first write was torn by a crash during
+    /// recovery, there is no second write. If it was corrupted later, the second write provides the mark.
     pub(super) fn first_mark(&self) -> TurnNumber {
         let first = self.header_at(FIRST_TURN);
         let second = self.header_at(FIRST_TURN + first.map_or(BLOCK as u64, |turn| turn.padded_len()));
@@ -231,8 +232,8 @@ impl<'a> SegmentScan<'a> {
         mark(first).max(mark(second))
     }
 
-    /// Whether a WAL write after `turn` begins at `position`. Such a write was started only after all earlier
-    /// ones were durable.
+    /// Whether a WAL write with a number above `turn` begins at `position`. Such a write was started only
+    /// after all earlier writes were durable.
     pub(super) fn is_followed(&self, position: u64, turn: TurnNumber) -> bool {
         self.header_at(position).is_some_and(|next| next.turn > turn && next.durable >= turn)
     }
@@ -246,8 +247,8 @@ impl<'a> SegmentScan<'a> {
     }
 }
 
-/// For a segment whose header block is unreadable, returns the sequence number in its first turn header, if
-/// that header verifies.
+/// For a segment whose header block is unreadable, returns the sequence number from the header of its first
+/// WAL write, if that header is valid.
 pub(super) fn claimed_sequence(file: &dyn DiskFile, identity: &WalIdentity) -> Option<WalSeq> {
     let mut block = [0; TURN_HEADER];
     file.read_exact_at(&mut block, FIRST_TURN).ok()?;

@@ -61,7 +61,7 @@ fn a_crash_at_any_write_loses_nothing_acknowledged() {
     const ROUNDS: usize = 50;
     for seed in [1, 2] {
         let steps = script_steps(seed, ROUNDS);
-        assert!(steps > 150, "the script writes: {steps}");
+        assert!(steps > 150, "the script has only {steps} write steps");
         for step in 1..=steps {
             let mut rig = Rig::fresh(seed);
             rig.disk.crash_after(step);
@@ -96,7 +96,7 @@ fn what_recovery_saw_survives_a_power_cut() {
     let file = rig.disk.open(&turn.path, OpenMode::ReadWrite).unwrap();
     file.write_all_at(&turn.encode(), turn.position).unwrap();
     let killed = rig.disk.crash(Survival::SyncedOnly);
-    assert!(recover(&killed, &small_config()).unwrap().groups.is_empty(), "it was not synced");
+    assert!(recover(&killed, &small_config()).unwrap().groups.is_empty(), "the WAL write was not synced, so a power failure loses it");
     // Keep using the same disk, because only the process died.
     let seen = recover(&rig.disk, &small_config()).unwrap();
     assert_eq!(seen.groups[&A].entries.len(), 1);
@@ -129,7 +129,7 @@ fn writes_after_a_killed_process_survive_a_power_cut() {
             break;
         }
     }
-    assert!(step > 10, "a segment and a start take {step} steps");
+    assert!(step > 10, "preparing a segment and starting up took only {step} steps");
 }
 
 /// Performs three WAL writes in one segment, and returns their positions.
@@ -185,7 +185,7 @@ fn corrupt_batch_in_the_middle_affects_only_its_group() {
     rig.disk.flip_bit(&slot(0), positions[1] + 300, 0);
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.reason(B).is_some() && recovered.damage.reason(A).is_none());
-    assert_eq!(recovered.groups[&A].entries.len(), 2, "the others' entries are all there");
+    assert_eq!(recovered.groups[&A].entries.len(), 2, "the other group's entries are intact");
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn invalid_end_of_a_segment_with_a_successor_is_corruption() {
     }
 }
 
-/// Corrupts the first WAL write of a segment that recovery opened, after further writes to that segment.
+/// Corrupts the first WAL write of a segment that was started after a recovery. The segment has later writes.
 #[test]
 fn invalid_opening_write_is_corruption_once_later_writes_exist() {
     for byte in [20, 60, 100] {
@@ -289,7 +289,7 @@ fn invalid_opening_write_is_corruption_once_later_writes_exist() {
         rig.drain().unwrap();
         let mut rig = Rig::open(&rig.disk, small_config(), Model::new(), 1).unwrap();
         let opened = rig.wal.start_turn();
-        assert!(opened.is_none(), "open performs the opening write itself");
+        assert!(opened.is_none(), "`ShardWal::open` has already written the `Opened` frame");
         rig.append(B, 10);
         let turn = rig.wal.start_turn().unwrap();
         crate::shard_wal::write_turn_blocking(&rig.disk, &turn).unwrap();
@@ -310,13 +310,13 @@ fn lost_segment_or_segment_end_is_detected_by_every_later_startup() {
         let live = recover(&rig.disk, &small_config()).unwrap().live;
         let end = live.iter().find(|live| live.slot == number).unwrap().end;
         if !is_header && Some(&number) == slots.last() {
-            // That is a torn tail.
+            // Corruption at the end of the last segment is a torn tail.
             continue;
         }
         rig.disk.flip_bit(&slot(number), if is_header { 17 } else { end - BLOCK as u64 + 20 }, 1);
         for starts in 0..3 {
             let damage = recover(&rig.disk, &small_config()).unwrap().damage;
-            assert!(damage.reason(B).is_some(), "slot {number}, header {is_header}, after {starts} starts");
+            assert!(damage.reason(B).is_some(), "slot {number}, header corrupted: {is_header}, after {starts} startups");
             rig = start(&rig.disk);
         }
         rig.remove(B);
@@ -424,7 +424,7 @@ fn gap_in_a_groups_entries_is_corruption() {
     rig.drain().unwrap();
     let recovered = recover(&rig.disk, &small_config()).unwrap();
     assert!(recovered.damage.reason(A).unwrap().contains("2 to 3"));
-    assert_eq!(recovered.groups[&A].entries.len(), 1, "only what is consecutive is kept");
+    assert_eq!(recovered.groups[&A].entries.len(), 1, "only the entries before the gap are kept");
 }
 
 fn sample_image() -> Vec<u8> {
@@ -488,5 +488,5 @@ fn an_empty_or_missing_directory_is_an_empty_wal() {
     disk.create_dir_all(Path::new("/data/wal/0")).unwrap();
     let mut recovered = recover(&disk, &small_config()).unwrap();
     let wal = ShardWal::open(&disk, small_config(), &mut recovered).unwrap();
-    assert_eq!(wal.durable_turn(), TurnNumber(1), "the opening write");
+    assert_eq!(wal.durable_turn(), TurnNumber(1), "only the write with the `Opened` frame is durable");
 }

@@ -28,20 +28,20 @@ impl ShardWal {
         self.cache.set_file(file);
     }
 
-    /// Copies the eligible queued batches into the cache, and adds their groups to `advanced`.
+    /// Copies the eligible queued batches into the write cache, and adds their Raft groups to `advanced`.
     pub fn fill_cache(&mut self, advanced: &mut impl Extend<RaftGroupId>) {
         self.cache.copy(self.durable, advanced);
     }
 
-    /// Returns the index up to which the group's Raft log survives a process crash, if that entry is cached
-    /// and belongs to `term`.
+    /// Returns the index of the group's last cached entry, if that entry belongs to `term`. The Raft log
+    /// survives a process crash up to this index.
     #[must_use]
     pub fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
         self.cache.cached_to(group, term)
     }
 
     /// Whether the next WAL write is small and holds only cached batches, so that it may be delayed to
-    /// collect more.
+    /// collect more batches.
     #[must_use]
     pub fn can_wait(&self) -> bool {
         !self.filling.frames.is_empty()

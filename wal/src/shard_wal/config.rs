@@ -27,23 +27,23 @@ pub struct WalConfig {
     pub identity: WalIdentity,
     /// Length of a segment in bytes, a multiple of 4 KiB.
     pub segment_bytes: u64,
-    /// Length of a short segment, a multiple of 4 KiB. Startup creates one unless it can recycle a segment,
-    /// and a quiet WAL continues with short segments.
+    /// Length of a short segment in bytes, a multiple of 4 KiB. Startup creates a short segment unless it can
+    /// recycle a full-size one. A WAL with a low write rate keeps using short segments.
     pub first_segment_bytes: u64,
-    /// Write rate in bytes per second from which the WAL uses full-size segments. With 0 it uses them from
-    /// the start.
+    /// Write rate, in bytes per second, at which the WAL switches to full-size segments. With 0, the WAL uses
+    /// full-size segments from the start.
     pub busy_bytes: u64,
     /// Number of bytes that one job writes while preparing a new segment.
     pub piece_bytes: u64,
-    /// Maximum total size of all segments. Produce requests cannot use the last segment within this limit,
-    /// which is reserved for recycling.
+    /// Maximum total size of all segments. The last segment within this limit is reserved for recycling, so
+    /// Produce requests cannot use it.
     pub wal_max_bytes: u64,
     /// Maximum size of the frames in one WAL write. A larger frame gets a write of its own.
     pub turn_bytes_max: usize,
-    /// Space that Produce requests leave free for group states, metadata, deletions and the writes of
-    /// recycling.
+    /// Space that Produce requests leave free for Raft group states, metadata, deletions and the frames that
+    /// recycling writes.
     pub reserve_bytes: u64,
-    /// Number of live full segments above which recycling is requested. This limits how much startup must
+    /// Recycling starts when more than this many full segments are live. This limits how much startup must
     /// read, and the memory that recovery uses.
     pub segments_kept: usize,
     /// Minimum size of a batch that may be written directly to its partition file.
@@ -59,12 +59,14 @@ pub struct WalConfig {
     pub boot_id: [u8; 36],
 }
 
-/// The size from which batches are written directly to their partition's file, for a memory page size.
+/// Returns the minimum size of a batch that is written directly to its partition file, given the memory page
+/// size.
 ///
-/// The WAL format divides such a batch at 4 KiB blocks. With larger pages its direct part would share a page with
-/// the buffered writes around it, and Linux would fail the next fdatasync. Every batch goes through the WAL there.
+/// The WAL format splits such a batch at 4 KiB block boundaries. With larger pages, the directly written part
+/// would share a page with the buffered writes around it, and Linux would fail the next fdatasync. On such
+/// machines, every batch goes through the WAL.
 fn placed_bytes_min(page_bytes: usize) -> usize {
-    // A client's batch of 64 KiB is rarely full.
+    // Below 64 KiB, because a client with a batch size of 64 KiB rarely fills its batches completely.
     if page_bytes <= BLOCK { 48 << 10 } else { usize::MAX }
 }
 
@@ -178,7 +180,7 @@ pub enum WalError {
     NewerFormat {
         /// The segment.
         path: PathBuf,
-        /// Its version.
+        /// The segment's format version.
         version: u32,
     },
     /// A segment of another node, data directory or shard.
@@ -187,12 +189,12 @@ pub enum WalError {
         /// The segment.
         path: PathBuf,
     },
-    /// An entry cannot be read back though recovery had verified it.
+    /// An entry cannot be read back, although recovery had verified it.
     #[error("entry {index} of group {group} cannot be read back from {}: {why}", path.display())]
     Entry {
-        /// The group.
+        /// The id of the Raft group.
         group: u64,
-        /// The entry.
+        /// The entry's Raft index.
         index: u64,
         /// The segment's file.
         path: PathBuf,
@@ -210,9 +212,9 @@ impl WalError {
     /// Whether the error is transient, so that the same WAL write may be retried at the same position.
     ///
     /// There are two such errors. Either no file descriptor was available, or the disk is full on a
-    /// copy-on-write file system (btrfs, ZFS, or XFS files that share blocks with a copy). In the second case
-    /// none or only part of the data was written, and the retry writes all of it again. Every other write
-    /// error is fatal. So is every sync error, because the state of the disk is then unknown.
+    /// copy-on-write file system (btrfs, ZFS, or XFS files that share blocks with a copy). In the second
+    /// case, the data was written partly or not at all, and the retry writes all of it again. Every other
+    /// write error is fatal. Every sync error is also fatal, because the state of the disk is then unknown.
     #[must_use]
     pub fn is_passing(&self) -> bool {
         match self {

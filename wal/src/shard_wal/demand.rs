@@ -1,12 +1,13 @@
-//! Decides whether a WAL needs full-size segments, so that an idle shard takes little disk space. Pure; part of
-//! [`ShardWal`].
+//! Decides whether a WAL needs full-size segments, so that an idle shard takes little disk space. Pure; part
+//! of [`ShardWal`].
 //!
-//! A quiet WAL writes short segments, prepares the next one late and releases old ones at once. It becomes busy
-//! when it writes fast or a write has to wait, and stays busy until the process ends.
+//! A WAL is either *quiet* or *busy*. A quiet WAL uses short segments, prepares the next segment late and
+//! releases old segments immediately. It becomes busy when its write rate is high or a write has to wait for
+//! a segment, and stays busy until the process exits.
 
 use super::{ShardWal, WalConfig};
 
-/// The write rate is measured over this time.
+/// Length of the window over which the write rate is measured.
 const WINDOW_MS: u64 = 1_000;
 
 /// The write load of a WAL, and whether its disk is low on space.
@@ -20,7 +21,7 @@ pub(super) struct Demand {
 }
 
 impl Demand {
-    /// Creates the demand for a WAL whose first segment after startup has this length.
+    /// Creates the initial state. `segment_len` is the length of the WAL's first segment after startup.
     pub(super) fn new(config: &WalConfig, segment_len: u64) -> Self {
         Self { is_busy: config.busy_bytes == 0 || segment_len == config.segment_bytes, ..Self::default() }
     }
@@ -34,8 +35,8 @@ impl Demand {
 }
 
 impl ShardWal {
-    /// Sets whether the disk is low on space. If so, the WAL recycles early, and a WAL that grows on demand
-    /// adds only short segments unless a write is waiting.
+    /// Sets whether the disk is low on space. If so, the WAL recycles segments early. Unless `busy_bytes` is
+    /// 0, it also adds only short segments as long as no write is waiting.
     pub fn set_disk_low(&mut self, is_low: bool) {
         self.demand.is_disk_low = is_low;
     }
@@ -60,13 +61,14 @@ impl ShardWal {
         match (is_new_slot, busy_bytes) {
             (_, 0) | (false, _) => segment_bytes,
             _ if may_stay_short => first_segment_bytes,
-            // Grow by doubling, so that the first load shares the disk with at most twice as many zeros as it
-            // writes itself.
+            // Double the segment length each time. When the load starts, the zeros for the next segment then
+            // take at most twice as much disk bandwidth as the load itself.
             _ => segment_bytes.min(previous_len * 2),
         }
     }
 
-    /// Returns the number of bytes that a busy WAL keeps prepared, in addition to the reserve.
+    /// Returns the number of bytes of prepared space that a busy WAL keeps available, in addition to the
+    /// reserve.
     pub(super) fn lookahead_bytes(&self) -> u64 {
         match self.config.busy_bytes {
             0 => self.config.segment_bytes,

@@ -1,7 +1,8 @@
-//! Tracks the live data in each live WAL segment, which determines when a segment may be recycled.
+//! Tracks which data in each WAL segment is still *live*, that is, needed by recovery. This determines when a
+//! segment may be recycled.
 //!
-//! Pure; part of the shard's WAL. Recovery fills it in WAL order. Its size is bounded by the number of Raft
-//! groups times the number of live segments, regardless of the number of entries.
+//! Pure; part of the shard's WAL. Recovery fills the ledger in WAL order. Its size is bounded by the number
+//! of Raft groups times the number of live segments, regardless of the number of entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,8 +84,8 @@ impl Ledger {
         range.1 = range.1.max(index);
     }
 
-    /// Records that WAL write `turn` rewrote the entries `first..=last`. If they include the group's last
-    /// entry in segment `old`, that segment then needs to keep only the entries below `first`.
+    /// Records that WAL write `turn` rewrote the entries `first..=last`. If this range includes the group's
+    /// last entry in segment `old`, only the entries below `first` remain live in that segment.
     pub(crate) fn supersede(
         &mut self,
         old: WalSeq,

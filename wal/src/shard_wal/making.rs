@@ -5,10 +5,11 @@
 //! ms, compared with 2 to 4 ms for one piece. The segment is still ready long before it is needed. Pure code
 //! on the shard decides when each piece is due ([`Making`]), and a helper thread runs [`WalJob::run`].
 //!
-//! ORDER: the old contents of a reused slot are not modified before the new header is written. Until that
-//! header is durable, the headers on disk say that the old segment is live, and the old header says which
-//! other segments are obsolete. A longer segment gets its zeros after the end of the old one, and a shorter
-//! segment is truncated afterwards.
+//! ORDER: when a slot (segment file) is reused, its old contents are not modified before the new header is
+//! written. Until the new header is durable, recovery may still treat the old segment as live, and may need
+//! the old header to learn which other segments are obsolete. If the new segment is longer than the old one,
+//! zeros are written only after the end of the old one. If it is shorter, the file is truncated after the new
+//! header is durable.
 
 use std::io;
 use std::path::PathBuf;
@@ -22,8 +23,8 @@ use crate::types::WalSeq;
 /// Pause between two pieces, which leaves the disk to other writes.
 const PAUSE_MS: u64 = 20;
 
-/// Pause between two pieces for a WAL that grows on demand. All shards of a node then grow at the same time,
-/// under load.
+/// Pause between two pieces for a WAL that starts with short segments and grows on demand. It is longer
+/// because all shards of a node then grow at the same time, under load.
 const GROWING_PAUSE_MS: u64 = 200;
 
 /// Zeros are written from whole huge pages, so that the disk receives a piece as one memory range instead of
@@ -35,7 +36,7 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 pub(super) struct Making {
     pub(super) segment: Segment,
     pub(super) free: FreeSlot,
-    /// Segments that are removed once it is ready.
+    /// Released segments whose files are removed once this segment is ready.
     pub(super) retired: Vec<Segment>,
     /// Whether an entry is waiting for this segment.
     pub(super) is_waited_for: bool,
@@ -45,7 +46,7 @@ pub(super) struct Making {
     filled_at_first: u64,
     /// The value that `filled` will have after the running job.
     running_to: Option<u64>,
-    /// When the next piece is due, unless it becomes urgent.
+    /// When the next piece is due. An urgent piece is written earlier.
     next_at_ms: u64,
     /// Free space in the preceding segments when preparation began, in bytes.
     room_at_first: u64,
@@ -67,8 +68,8 @@ impl Making {
         }
     }
 
-    /// Whether the next piece is due. `room` is the remaining free space in the preceding segments.
-    /// Preparation stays 25% ahead of the rate at which that space is used.
+    /// Whether the next piece is due. `room` is the remaining free space in the preceding segments. Pieces
+    /// are paced so that preparation progresses 25% faster than that space is used up.
     pub(super) fn is_due(&self, now_ms: u64, is_urgent: bool, room: u64) -> bool {
         let taken = u128::from(self.room_at_first.saturating_sub(room));
         let (filled, len) = (u128::from(self.filled), u128::from(self.segment.len));
@@ -82,7 +83,7 @@ impl Making {
         self.running_to.is_none().then_some(self.next_at_ms)
     }
 
-    /// The job for the next piece.
+    /// Returns the job that writes the next piece.
     pub(super) fn next_job(&mut self, config: &WalConfig, oldest_live: WalSeq, has_places: bool) -> WalJob {
         let Segment { sequence, slot, len } = self.segment;
         let to = len.min(self.filled + config.piece_bytes);
@@ -120,7 +121,7 @@ pub struct WalJob {
     zeros: (u64, u64),
     /// Whether this is the first piece of the segment.
     is_first: bool,
-    /// Whether the slot was not previously written with exactly this length.
+    /// Whether the slot's file is new, or was previously written with a different length.
     is_new: bool,
     /// Whether the slot's file is longer than the segment.
     is_longer: bool,

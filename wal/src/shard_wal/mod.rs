@@ -2,6 +2,10 @@
 //! one write and one fdatasync per group commit (core/docs/design.md, decisions 1 and 2). Identifiers call
 //! one such WAL write a *turn*.
 //!
+//! The WAL is a sequence of segments, and a WAL write is a sequence of *frames*. Each segment is stored in a
+//! reusable file, called a *slot*. A segment is *live* while it holds data that recovery needs. After that it
+//! is *released*, and its slot is free.
+//!
 //! Pure: this module plans the I/O, and the runtime performs it. Owned by the shard and used on the shard's
 //! thread.
 //!
@@ -18,8 +22,9 @@
 //!   its end frame.
 //! - A segment is released only when all its live data is durable elsewhere. [`ShardWal::release_oldest`]
 //!   checks this itself instead of trusting the caller.
-//! - An error of a WAL write is fatal to the process, unless [`WalError::is_passing`]: then the same write is
-//!   retried. A disk too full for a new segment is reported through [`ShardWal::has_room`].
+//! - An error of a WAL write is fatal to the process, unless it is transient ([`WalError::is_passing`]), in
+//!   which case the same write is retried. If the disk has no space for a new segment, [`ShardWal::has_room`]
+//!   reports that.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -76,7 +81,7 @@ struct SealedTurn {
 struct Filling {
     turn: TurnNumber,
     sequence: WalSeq,
-    /// Length of that segment.
+    /// Length of the segment `sequence` in bytes.
     segment_len: u64,
     position: u64,
     frames: Vec<Frame>,
@@ -86,7 +91,7 @@ struct Filling {
     placed_len: usize,
 }
 
-/// The WAL of one shard. See the module.
+/// The WAL of one shard. See the module documentation.
 #[derive(Debug)]
 pub struct ShardWal {
     config: WalConfig,
@@ -114,7 +119,7 @@ pub struct ShardWal {
 impl ShardWal {
     /// Returns the next WAL write if one can start: none is in flight, frames are pending, and their segment
     /// is prepared. The caller writes all of it, syncs, and calls [`ShardWal::turn_done`]. An error must stop
-    /// the process, unless [`WalError::is_passing`].
+    /// the process, unless it is transient ([`WalError::is_passing`]).
     pub fn start_turn(&mut self) -> Option<TurnWrite> {
         if self.in_flight.is_some() {
             return None;
@@ -219,9 +224,9 @@ impl ShardWal {
         self.config.turn_bytes_max
     }
 
-    /// Whether a Produce request may propose `bytes` bytes: they fit in the prepared segments without using
-    /// the reserve (rule 5). Call this before proposing. Group states, deletions and metadata are exempt from
-    /// this check.
+    /// Whether a Produce request may propose `bytes` bytes, that is, whether they fit in the prepared
+    /// segments without using the reserve (rule 5). Call this before proposing. Raft group states, deletions
+    /// and metadata are exempt from this check.
     #[must_use]
     pub fn has_room(&self, bytes: usize) -> bool {
         if self.refused || self.is_overdrawn() {
@@ -302,15 +307,15 @@ impl ShardWal {
         }
     }
 
-    /// Rewrites a committed entry in order to persist the commit index in its frame. A state frame would also
-    /// carry the commit index, but is large if it holds a metadata image.
+    /// Rewrites a committed entry in order to persist the commit index, which the entry's frame carries. A
+    /// state frame would also carry the commit index, but can be large because it may hold a metadata image.
     pub fn put_commit(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
         self.put_frame(entry_info(FrameKind::Rewritten, group, commit, entry), entry.data.clone());
         self.ledger.rewritten(self.filling.sequence, group, entry.index);
     }
 
-    /// Adds a frame to the filling WAL write, or to a new one if it does not fit. This fixes the frame's
-    /// position.
+    /// Adds a frame to the WAL write that is being filled, or to a new WAL write if the frame does not fit.
+    /// This fixes the frame's position.
     fn put_frame(&mut self, info: FrameInfo, payload: Bytes) {
         assert!(payload.len() <= PAYLOAD_MAX, "the size limits keep payloads within PAYLOAD_MAX");
         let frame = Frame { info, payload };
@@ -325,15 +330,15 @@ impl ShardWal {
         self.closed = false;
     }
 
-    /// Ensures that the filling WAL write has space for `frames_len` bytes of frames and `placed_len` bytes
-    /// of direct writes, starting a new one if necessary.
+    /// Ensures that the WAL write that is being filled has space for `frames_len` bytes of frames and
+    /// `placed_len` bytes of direct writes. Starts a new WAL write if necessary.
     fn make_room(&mut self, frames_len: usize, placed_len: usize) {
         let grown = self.filling.body_len + self.filling.placed_len + frames_len + placed_len;
         if !self.filling.frames.is_empty() && grown > self.config.turn_bytes_max {
             self.seal();
         }
-        // The next segments may already be prepared and too short; they stay empty. The first segment that is
-        // not prepared yet gets the required length.
+        // Segments that are already prepared may be too short for these frames. Such segments are skipped and
+        // stay empty. The first segment that is not prepared yet gets the required length.
         while !self.fits(frames_len) {
             self.end_segment(segment_len_for(frames_len));
         }
@@ -348,9 +353,9 @@ impl ShardWal {
 
     /// Whether the next WAL write holds an end frame that must wait for the next segment.
     ///
-    /// ORDER: an end frame promises a successor, and recovery treats a missing successor as corruption. The
-    /// frame is therefore written only after the successor's header is durable. Later frames go into the
-    /// successor and must wait anyway.
+    /// ORDER: recovery expects another segment after an end frame, and treats its absence as corruption. The
+    /// end frame is therefore written only after the next segment's header is durable. Later frames go into
+    /// that segment and must wait anyway.
     fn end_must_wait(&self) -> bool {
         let Some(next) = self.sealed.front() else { return false };
         let is_end = next.frames.iter().any(|frame| frame.info.kind == FrameKind::End);
@@ -394,8 +399,8 @@ impl ShardWal {
 
 impl LogSink for ShardWal {
     fn put_entry(&mut self, group: RaftGroupId, commit: RaftIndex, entry: &LogEntry) {
-        // Cap the commit index, because later entries may not reach the disk, and startup may replace them
-        // with cached entries.
+        // Cap the commit index at this entry. Later entries may not reach the disk, and startup may then fill
+        // their indexes with entries from the write cache.
         let commit = commit.min(entry.index);
         match self.place(group, entry) {
             Some(placing) => self.put_placed(group, commit, entry, placing),
@@ -423,8 +428,9 @@ impl LogSink for ShardWal {
         self.cache.remove(group);
     }
 
-    /// ORDER: recovery must find both frames or neither, so space is reserved for both at once. Otherwise a
-    /// state larger than the size limit of a WAL write would start a new write.
+    /// ORDER: recovery must find both the removal frame and the state frame, or neither, so space is reserved
+    /// for both at once. Otherwise a state that exceeds the size limit of a WAL write would go into a
+    /// separate write.
     fn put_replaced(&mut self, group: RaftGroupId, state: &GroupState) {
         let (removed, new) = (removed_frame(group), state_frame(group, state));
         self.make_room(removed.len() + new.len(), 0);
@@ -436,8 +442,8 @@ impl LogSink for ShardWal {
         self.ledger.state(self.filling.sequence, self.filling.turn, group, state);
     }
 
-    /// Call this after adding a frame, because a frame that does not fit the filling WAL write goes into the
-    /// next one.
+    /// Call this after adding a frame, not before, because a frame that does not fit the current WAL write
+    /// goes into the next one.
     fn filling_turn(&self) -> TurnNumber {
         self.filling.turn
     }

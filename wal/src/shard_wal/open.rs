@@ -47,8 +47,8 @@ impl ShardWal {
         let oldest_live = live.first().map_or(segment.sequence, |oldest| oldest.sequence);
         create_dirs_durably(disk, &config.directory).map_err(WalError::io("making", &config.directory))?;
         let path = slot_path(&config.directory, segment.slot);
-        // If the WAL already has the newer format, earlier releases cannot read it, so the new segment may
-        // use that format too.
+        // If a live segment already has the format with direct writes, earlier releases cannot read the WAL
+        // anyway, so the new segment may use that format too.
         let has_places = live.iter().any(|live| live.has_places);
         WalJob::whole(&config, segment, slot, oldest_live, has_places)
             .run(disk)
@@ -85,8 +85,8 @@ impl ShardWal {
             refused: false,
             is_hurried: Cell::new(false),
             durable: first.turn,
-            // The write with the opened frame marks all earlier writes as durable, and holds nothing that
-            // could be lost.
+            // No close frame is needed. The write with the `Opened` frame marks all earlier writes as
+            // durable, and holds nothing that could be lost.
             closed: true,
             idle_since_ms: None,
             checkpoint: None,
@@ -94,8 +94,8 @@ impl ShardWal {
         })
     }
 
-    /// Performs all pending WAL writes. Time does not advance, and a full disk is an error here, because
-    /// startup does not wait for space.
+    /// Performs all pending WAL writes, blocking. Segments are prepared without pauses. A full disk is an
+    /// error here, because startup does not wait for space.
     pub(crate) fn write_pending(&mut self, disk: &dyn Disk) -> Result<(), WalError> {
         while self.has_pending() {
             while let Some(turn) = self.start_turn() {
@@ -111,8 +111,8 @@ impl ShardWal {
     }
 }
 
-/// Returns the slots that may be overwritten, and the total size of the slots that are quarantined because a
-/// repair may need their content.
+/// Returns the slots that may be overwritten, and the total size of the quarantined slots. A slot is
+/// quarantined if a repair may need its content.
 fn sort_slots(slots: &[Slot], live: &[LiveSegment], all_damaged: bool) -> (Vec<FreeSlot>, u64) {
     let mut free = Vec::new();
     let mut quarantined = 0;

@@ -13,7 +13,8 @@ impl ShardWal {
     /// Returns the location of the direct write for an entry being added, or `None` if the whole entry goes
     /// through the WAL.
     pub(super) fn place(&mut self, group: RaftGroupId, entry: &LogEntry) -> Option<Placing> {
-        // In a segment of the older format, an earlier release would mistake this frame for corruption.
+        // Write directly only if the segment has the newer format. In a segment of the older format, an
+        // earlier release would mistake a `Placed` frame for corruption.
         let may_place = self.segments.places_from.is_some_and(|from| self.filling.sequence >= from);
         let bytes_min = if may_place { self.config.placed_bytes_min } else { usize::MAX };
         self.places.put(group, entry, bytes_min)
@@ -44,8 +45,8 @@ impl ShardWal {
         self.filling.placed.extend(mark);
     }
 
-    /// Copies the frame of a directly written batch from another WAL. Call this on a new WAL; its first
-    /// segment cannot hold such a frame and is skipped.
+    /// Copies the frame of a directly written batch from another WAL. Call this only on a new WAL. The first
+    /// segment of a new WAL has the older format, which cannot hold such a frame, so that segment is skipped.
     pub(crate) fn copy_placed(&mut self, EntryFrame { info, payload }: EntryFrame) {
         let newest = self.segments.newest();
         let from = *self.segments.places_from.get_or_insert(WalSeq(newest.0 + 1));
@@ -69,10 +70,10 @@ impl ShardWal {
     }
 
     /// Gives a Raft group a direct-write region, so that its large batches are written directly to its file.
-    /// `pending` yields its entries that were added to the WAL but are not in the files yet.
+    /// `pending` yields the group's entries that were added to the WAL but are not in its files yet.
     ///
-    /// ORDER: the file's directory entry must be durable, and the durable checkpoint must refer to its
-    /// segment. Startup looks for directly written batches only there.
+    /// ORDER: the file's directory entry must be durable, and the durable checkpoint must refer to the file's
+    /// segment. Startup looks for directly written batches only in that segment.
     pub fn give_ground<'a>(
         &mut self,
         group: RaftGroupId,
@@ -117,7 +118,8 @@ impl ShardWal {
         self.places.written(group, index)
     }
 
-    /// Returns the size of the full segments that are kept, which is roughly the most that startup must read.
+    /// Returns the total size of the full segments that the WAL keeps before it recycles. This is roughly the
+    /// most that startup must read.
     #[must_use]
     pub fn kept_bytes(&self) -> u64 {
         self.config.segments_kept as u64 * self.config.segment_bytes

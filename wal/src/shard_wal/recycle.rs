@@ -7,8 +7,8 @@
 //! 3. It calls [`ShardWal::release_oldest`] until that succeeds, which happens once the checkpoint's WAL
 //!    write is durable.
 //!
-//! Segments are released strictly oldest first. A removal frame therefore never needs to be copied, because
-//! all frames that it makes obsolete are released no later than it is.
+//! Segments are released strictly oldest first. A `Removed` frame therefore never needs to be copied: the
+//! frames that it makes obsolete are all in the same or an older segment.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -60,26 +60,26 @@ impl Needs {
 /// Why the oldest segment cannot be released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StillNeeded {
-    /// It is the segment currently being written.
+    /// The oldest segment is still being written.
     #[error("it is the current segment")]
     Current,
     /// No checkpoint lies in a later segment.
     #[error("there is no checkpoint in a later segment")]
     NoCheckpoint,
-    /// The checkpoint, or a frame that replaces one of the segment's, is not durable.
+    /// The checkpoint is not durable yet, or a frame that supersedes a frame of this segment is not.
     #[error("WAL write {0} is not durable yet")]
     NotDurable(TurnNumber),
-    /// It holds the newest state of this group.
+    /// The segment holds the newest state of this Raft group.
     #[error("it holds the newest state of group {0}")]
     State(RaftGroupId),
-    /// It holds entries of this group beyond the checkpoint's flush point.
+    /// The segment holds entries of this Raft group that are beyond the checkpoint's flush point.
     #[error("it holds entries of group {0} that no partition file has")]
     Entries(RaftGroupId),
 }
 
 impl ShardWal {
-    /// Whether the oldest segment should be freed. That is the case if more full segments are live than
-    /// configured, if the WAL is quiet or at its size limit, or if the disk is low on space.
+    /// Whether the oldest segment should be released. That is the case if more full segments are live than
+    /// configured, if the write rate is low, if the WAL is at its size limit, or if the disk is low on space.
     #[must_use]
     pub fn recycle_wanted(&self) -> bool {
         let full = self.segments.live_count() - 1;

@@ -199,7 +199,7 @@ impl Rig {
         Ok(is_made)
     }
 
-    /// Frees the oldest segments as the shard does, until enough are free.
+    /// Releases the oldest segments as the shard does, until no more recycling is wanted.
     pub(crate) fn recycle(&mut self) -> Result<usize, WalError> {
         let mut released = 0;
         while self.wal.recycle_wanted() && released < 8 {
@@ -241,7 +241,7 @@ impl Rig {
             self.wal.put_checkpoint(&points);
             self.note(Op::Checkpoint(points));
             self.drain()?;
-            self.wal.release_oldest().expect("all its needs were met");
+            self.wal.release_oldest().expect("everything that `oldest_needs` listed was done");
             released += 1;
         }
         Ok(released)

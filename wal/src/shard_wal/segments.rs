@@ -1,5 +1,5 @@
-//! Tracks which slots of a shard's WAL are live, prepared or free, and decides when to prepare the next
-//! segment. Pure; the I/O is in [`super::making`].
+//! Tracks which slots (reusable segment files) of a shard's WAL are live, prepared or free, and decides when
+//! to prepare the next segment. Pure; the I/O is in [`super::making`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -30,19 +30,19 @@ pub(crate) struct FreeSlot {
 enum Urgency {
     /// The segment is prepared in advance for future frames.
     Ahead,
-    /// Frames that are exempt from the space check are waiting for it. Only they may use the last segment
-    /// within the size limit.
+    /// Frames that are exempt from the space check ([`ShardWal::has_room`]) are waiting for the segment. Only
+    /// such frames may use the last segment within the size limit.
     FramesWait,
-    /// The checkpoint that will release a segment is waiting for it. This segment may exceed the size limit,
-    /// because recycling would otherwise deadlock. There is only one such checkpoint at a time, and each
-    /// frees a segment.
+    /// A checkpoint is waiting for the segment, and will release an older segment once it is durable. The new
+    /// segment may exceed the size limit, because recycling would otherwise deadlock. The excess is bounded:
+    /// there is only one such checkpoint at a time, and each frees a segment.
     CheckpointWaits,
 }
 
 /// All slots of a shard.
 #[derive(Debug)]
 pub(crate) struct Segments {
-    /// Oldest first; the last one is the current.
+    /// The live segments, oldest first. The last one is the current segment.
     live: VecDeque<Segment>,
     prepared: VecDeque<Segment>,
     pub(super) free: VecDeque<FreeSlot>,
@@ -58,12 +58,12 @@ pub(crate) struct Segments {
     quarantined: u64,
     /// Whether releasing segments is suspended.
     pinned: bool,
-    /// Lengths of the unprepared segments that must hold a frame too large for a regular segment.
+    /// The required length of each upcoming segment that must hold a frame too large for a regular segment.
     longer: BTreeMap<WalSeq, u64>,
     /// The segment length requested for a frame that is about to be added.
     wanted: Option<u64>,
-    /// The first segment that may refer to directly written batches. The headers from this segment on record
-    /// that.
+    /// The first segment that may refer to directly written batches. This and all later segments have the
+    /// newer format version in their header.
     pub(super) places_from: Option<WalSeq>,
 }
 
@@ -103,13 +103,13 @@ impl Segments {
         self.live.len()
     }
 
-    /// Bytes of the live segments before `sequence`.
+    /// Returns the total size of the live segments before `sequence`, in bytes.
     pub(crate) fn full_bytes(&self, sequence: WalSeq) -> u64 {
         let full = self.live.iter().filter(|segment| segment.sequence < sequence);
         full.map(|segment| segment.len).sum()
     }
 
-    /// Makes `sequence` the current segment if it is not; false when it has not been prepared.
+    /// Makes `sequence` the current segment. Returns false if that segment has not been prepared.
     pub(crate) fn advance_to(&mut self, sequence: WalSeq) -> bool {
         if self.current().sequence == sequence {
             return true;
@@ -139,8 +139,8 @@ impl Segments {
         Some(beyond.map(|segment| segment.len - 2 * BLOCK as u64).sum())
     }
 
-    /// Returns the length of the upcoming segment `sequence`, for a frame that requires a length of `needed`.
-    /// A segment that is prepared or being prepared keeps its length.
+    /// Returns the length that the upcoming segment `sequence` will have. `needed` is the length that the
+    /// next frame requires. A segment that is prepared or being prepared keeps its length.
     pub(crate) fn plan_len(&mut self, sequence: WalSeq, needed: u64, config: &WalConfig) -> u64 {
         let being_made = self.making.iter().map(|making| &making.segment);
         let made = self.prepared.iter().chain(being_made).find(|segment| segment.sequence == sequence);
@@ -191,7 +191,7 @@ impl Segments {
         segment.sequence
     }
 
-    /// Bytes of all slots.
+    /// Returns the total size of all slots in bytes.
     fn bytes(&self, config: &WalConfig) -> u64 {
         let removed = self.making.iter().flat_map(|making| &making.retired);
         let going = self.retired.iter().chain(removed).map(|segment| segment.len).sum::<u64>();
@@ -199,8 +199,8 @@ impl Segments {
     }
 
     /// Returns the total size of all slots except the retired ones, which are removed when the next segment
-    /// is prepared. If they were included, no segment could be prepared once they alone reached the size
-    /// limit.
+    /// is prepared. If they were counted, they alone could reach the size limit, and would then block the
+    /// preparation that removes them.
     fn staying_bytes(&self, config: &WalConfig) -> u64 {
         let made = self.live.iter().chain(&self.prepared).map(|segment| segment.len).sum::<u64>();
         let being_made = self.making.iter().map(|making| making.segment.len).sum::<u64>();
@@ -246,10 +246,12 @@ pub(super) fn segment_len_for(frames_len: usize) -> u64 {
 }
 
 impl ShardWal {
-    /// Suspends or resumes the release of segments. They are retained while the oldest segments are the
-    /// evidence of corruption. During that time the WAL may grow to twice its size limit. Frames that are
-    /// exempt from the space check may grow it further, because only a new replica ends this state, and that
-    /// replica is announced through this same WAL.
+    /// Suspends or resumes the release of segments. It is suspended after corruption, because the oldest
+    /// segments hold the evidence of that corruption. During that time the WAL may grow to twice its size
+    /// limit.
+    ///
+    /// Frames that are exempt from the space check may grow the WAL even further. The suspension ends only
+    /// when the corrupt replica has been replaced, and that replacement needs writes to this same WAL.
     pub fn pin(&mut self, pinned: bool) {
         self.segments.pinned = pinned;
     }
@@ -281,7 +283,7 @@ impl ShardWal {
         let free = self.segments.take_slot(&self.config, self.urgency())?;
         let newest = *self.segments.prepared.back().unwrap_or(self.segments.current());
         let sequence = WalSeq(newest.sequence.0 + 1);
-        // Frames that were already added assume a full-size segment.
+        // Frames that were already assigned to this segment were positioned for a full-size segment.
         let usual = match sequence > self.filling.sequence {
             true => self.len_ahead(newest.len, free.filled != Some(self.config.segment_bytes)),
             false => self.config.segment_bytes,
@@ -351,7 +353,7 @@ impl ShardWal {
             // The files of released segments can be removed only after a new segment's header is written.
             return ahead == 0 && (rest < first_segment_bytes / 2 || self.segments.retired.len() > 1);
         }
-        // A waiting batch may be too long for the short segments that are prepared.
+        // A waiting batch may be too large for the short segments that are prepared.
         let is_too_short = self.is_hurried.get() && ahead < segment_bytes && rest < segment_bytes;
         is_too_short || rest + ahead < reserve_bytes + self.lookahead_bytes()
     }

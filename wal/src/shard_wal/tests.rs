@@ -16,7 +16,7 @@ const B: RaftGroupId = RaftGroupId(2);
 fn next_write_starts_only_after_the_previous_one_is_durable() {
     let mut rig = Rig::fresh(1);
     let durable = rig.wal.durable_turn();
-    assert!(rig.wal.start_turn().is_none(), "nothing waits");
+    assert!(rig.wal.start_turn().is_none(), "no frame is pending");
     rig.append(A, 10);
     let first = rig.wal.start_turn().unwrap();
     assert_eq!(first.turn, TurnNumber(durable.0 + 1));
@@ -84,7 +84,7 @@ fn removal_and_replacement_state_always_share_one_write() {
             written = rig.wal.start_turn().unwrap();
         }
         let kinds: Vec<FrameKind> = written.frames.iter().map(|frame| frame.info.kind).collect();
-        assert!(kinds.ends_with(&[FrameKind::Removed, FrameKind::State]), "{filled}, {length}: {kinds:?}");
+        assert!(kinds.ends_with(&[FrameKind::Removed, FrameKind::State]), "first entry of {filled} bytes, state of {length} bytes: the write holds {kinds:?}");
     }
 }
 
@@ -92,8 +92,8 @@ fn removal_and_replacement_state_always_share_one_write() {
 fn a_batch_of_the_largest_size_fits() {
     let config = WalConfig { wal_max_bytes: 4 << 20, ..small_config() };
     let mut rig = Rig::open(&SimDisk::new(4), config.clone(), Model::new(), 4).unwrap();
-    // Space for the first entry is requested in advance, as on a leader. For the second it is not, as on a
-    // follower.
+    // Space for the first large entry is requested in advance, as a leader does. The second is appended
+    // without such a request, as on a follower.
     let largest = 3 * config.segment_bytes as usize;
     assert!(!rig.wal.is_ready_for(largest) && !rig.wal.has_room(largest));
     while !rig.wal.is_ready_for(largest) {
@@ -170,8 +170,9 @@ fn write_that_fails_on_a_full_disk_is_retried_when_there_is_space() {
     assert_eq!(recovered.groups[&A].entries.len(), 2);
 }
 
-/// A freed segment stays live on disk until a later header records that it is obsolete. The power may fail at
-/// any write of the segment that reuses its slot, including a longer segment or a retry after a full disk.
+/// A released segment still counts as live on disk until a later header records that it is obsolete. The test
+/// cuts the power at each write that reuses the segment's slot, both for a longer segment and for a retry
+/// after a full disk.
 #[test]
 fn slot_is_overwritten_only_when_nothing_depends_on_it() {
     for seed in 0..60 {
@@ -316,7 +317,7 @@ fn size_limit_is_doubled_while_segments_are_retained() {
     while rig.wal.recycle_wanted() {
         rig.recycle().unwrap();
     }
-    assert!(rig.wal.has_room(9100), "what was freed is used again");
+    assert!(rig.wal.has_room(9100), "the released segments are reused");
 }
 
 /// Removing the corrupt replica takes a metadata entry, which must be written to this same WAL.
@@ -334,11 +335,11 @@ fn exempt_frames_exceed_the_limit_while_segments_are_retained() {
     while rig.wal.recycle_wanted() {
         rig.recycle().unwrap();
     }
-    assert!(rig.wal.has_room(9100), "what was freed is used again");
+    assert!(rig.wal.has_room(9100), "the released segments are reused");
 }
 
-/// Each startup begins a short segment. When all of them are released at once, the retired segments must not
-/// count against the new one.
+/// Each startup begins a short segment. When all these segments are released at once, their size must not
+/// prevent the preparation of the next segment.
 #[test]
 fn many_restarts_do_not_exhaust_the_size_limit() {
     let disk = SimDisk::new(9);
@@ -387,7 +388,8 @@ fn recycling_at_the_size_limit_never_deadlocks() {
     assert!(recycled > 5);
 }
 
-/// Creates a WAL of A's entries, with B's state and one uncommitted entry of B in the oldest segment.
+/// Creates a WAL that is filled with entries of group A. Its oldest segment also holds the state and one
+/// uncommitted entry of group B.
 fn with_an_old_segment() -> Rig {
     let mut rig = Rig::fresh(8);
     rig.state(B, 1, LogStart::default());
@@ -546,8 +548,8 @@ fn a_segment_ends_only_when_the_next_one_is_prepared() {
 }
 
 /// Writes that are exempt from the space check, such as small consumer group offset commits, can fill the
-/// last segment within the size limit while the partition files cannot be synced. The checkpoint that
-/// resolves this must not wait for the space that only it can free.
+/// last segment within the size limit while the partition files cannot be synced. Only a checkpoint can then
+/// free space, so the checkpoint must not itself wait for free space.
 #[test]
 fn a_checkpoint_is_written_even_when_the_wal_is_at_its_bound() {
     let mut rig = Rig::fresh(12);
@@ -591,7 +593,7 @@ fn a_quiet_wal_stays_small_and_a_busy_one_gets_full_segments() {
     };
     for _ in 0..200 {
         write(&mut rig, 1_000);
-        assert!(rig.disk.used_bytes() <= 3 * short, "{} bytes", rig.disk.used_bytes());
+        assert!(rig.disk.used_bytes() <= 3 * short, "a quiet WAL uses {} bytes", rig.disk.used_bytes());
     }
     (0..300).for_each(|_| write(&mut rig, 0));
     assert_eq!(rig.wal.segments.current().len, full);

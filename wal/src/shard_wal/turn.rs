@@ -1,6 +1,6 @@
 //! One WAL write (a *turn*): the data that a single write and a single fdatasync make durable. Pure. The
-//! shard's WAL creates it, and the runtime encodes it directly into the aligned buffer. That is the only copy
-//! of record bytes on the way in.
+//! shard's WAL creates the write, and the runtime encodes it directly into the aligned buffer. That is the
+//! only time that the WAL copies record bytes.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -22,10 +22,10 @@ const COPY_STEP_BYTES: usize = 1 << 20;
 /// Encoding pauses between frames after this many bytes, so that responses do not wait for the whole copy.
 const ENCODE_STEP_BYTES: usize = 128 << 10;
 
-/// Copies `from` to the start of `to`, with a `pause` after each whole step.
+/// Copies `from` to the start of `to`, and calls `pause` after every `COPY_STEP_BYTES` bytes.
 ///
 /// # Panics
-/// When `to` is shorter.
+/// If `to` is shorter than `from`.
 pub async fn copy_in_steps(to: &mut [u8], from: &[u8], pause: &impl AsyncFn()) {
     for (to, from) in to[..from.len()].chunks_mut(COPY_STEP_BYTES).zip(from.chunks(COPY_STEP_BYTES)) {
         to.copy_from_slice(from);
@@ -35,7 +35,7 @@ pub async fn copy_in_steps(to: &mut [u8], from: &[u8], pause: &impl AsyncFn()) {
     }
 }
 
-/// A frame that waits to be written.
+/// A frame that is waiting to be written.
 #[derive(Clone, Debug)]
 pub(crate) struct Frame {
     pub(crate) info: FrameInfo,

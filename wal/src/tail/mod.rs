@@ -1,7 +1,8 @@
-//! The tail: the newest entries of one Raft group, in memory. It backs raft's `Storage` and is the cache that
-//! fetches read.
+//! The tail: the newest entries of one Raft group, in memory. It backs the `Storage` trait of raft-rs, and is
+//! the cache from which fetches read.
 //!
-//! Owned by the group's Raft driver, on the group's shard. Pure data.
+//! Owned by the group's Raft driver, on the group's shard. Pure data. An entry is *released* once it is
+//! applied and in the partition's files. It may then be evicted.
 //!
 //! ```text
 //!   start (exclusive)                released             last
@@ -20,20 +21,20 @@ use bytes::Bytes;
 use crate::entry::{EntryKind, LogEntry};
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
-/// Memory overhead of an entry in addition to its payload: the entry itself in the ring buffer, the shared
-/// header of its `Bytes`, and the rounding of the ring buffer and the allocator.
+/// Memory overhead of an entry in addition to its payload. It covers the entry itself in the ring buffer, the
+/// shared header of its `Bytes`, and unused capacity in the ring buffer and the allocator.
 ///
 /// A payload is counted by its own length, although a slice of a larger receive buffer pins that whole
-/// buffer. The code that slices therefore copies small batches out of large buffers, which keeps the estimate
-/// within a factor of two.
+/// buffer. Callers therefore copy small batches out of large buffers instead of slicing them, which keeps the
+/// estimate within a factor of two.
 pub const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 
 /// A position between two entries of a Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogPosition {
-    /// The entry just before.
+    /// Index of the entry just before the position.
     pub index: RaftIndex,
-    /// Its term.
+    /// Term of that entry.
     pub term: Term,
     /// The offset that the next batch gets.
     pub next_offset: KafkaOffset,
@@ -117,7 +118,7 @@ impl Tail {
         self.entries.len()
     }
 
-    /// Index of the first entry held; one above [`Tail::last_index`] when there is none.
+    /// Index of the first entry held. If the tail is empty, this is [`Tail::last_index`] plus one.
     #[must_use]
     pub fn first_index(&self) -> RaftIndex {
         self.start.index.next()
@@ -141,7 +142,7 @@ impl Tail {
         self.start.next_offset
     }
 
-    /// The offset after the last entry: what the next batch gets.
+    /// The offset after the last entry, which is the base offset of the next batch.
     #[must_use]
     pub fn next_offset(&self) -> KafkaOffset {
         self.entries.back().map_or(self.start.next_offset, LogEntry::next_offset)
@@ -173,7 +174,8 @@ impl Tail {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Returns the entries in `[low, high)`, limited to `bytes_max` of payload but at least one.
+    /// Returns the entries in `[low, high)`, up to a total payload of `bytes_max`. The first entry is
+    /// returned even if it is larger.
     ///
     /// # Panics
     /// If the range extends outside the tail.
@@ -284,11 +286,11 @@ impl Tail {
     /// Drops the entries up to `index`.
     ///
     /// # Panics
-    /// When one of them was not released: it would be lost to readers and to raft.
+    /// If one of the entries has not been released, because readers and Raft would lose it.
     pub fn evict_to(&mut self, index: RaftIndex) {
-        assert!(index <= self.released, "only what is in the files and applied may leave memory");
+        assert!(index <= self.released, "only entries that are applied and in the files may be evicted");
         while self.first_index() <= index {
-            let entry = self.entries.pop_front().expect("released entries are at most the last one");
+            let entry = self.entries.pop_front().expect("released entries are in the tail");
             self.bytes -= cost(&entry);
             self.start =
                 LogPosition { index: entry.index, term: entry.term, next_offset: entry.next_offset() };

@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Smallest payload that `LogEntry::next_offset` reads.
+/// Returns a batch entry with the smallest payload that `LogEntry::next_offset` can read, plus `padding`
+/// bytes.
 fn batch(index: u64, term: u64, base: i64, records: i32, padding: usize) -> LogEntry {
     let mut data = vec![0u8; 27 + padding];
     data[0..8].copy_from_slice(&base.to_be_bytes());
@@ -28,7 +29,8 @@ fn empty(index: u64, term: u64, base: i64) -> LogEntry {
     }
 }
 
-/// Offsets 0..3 in entry 2, 3..5 in entry 3, 5..6 in entry 5; 1 and 4 are empty.
+/// Returns a tail with offsets 0..3 in entry 2, 3..5 in entry 3 and 5..6 in entry 5. Entries 1 and 4 are
+/// empty.
 fn sample() -> Tail {
     let mut tail = Tail::new(LogPosition::default());
     tail.append(empty(1, 1, 0));
@@ -91,7 +93,7 @@ fn eviction_keeps_the_position_before() {
 }
 
 #[test]
-#[should_panic(expected = "may leave memory")]
+#[should_panic(expected = "may be evicted")]
 fn unreleased_entries_cannot_be_evicted() {
     let mut tail = sample();
     tail.release(RaftIndex(2));
@@ -121,7 +123,8 @@ fn an_offset_that_goes_back_is_refused() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Any mix of appends, truncations, releases and evictions equals a plain list of entries.
+    /// After any mix of appends, truncations, releases and evictions, the tail matches a plain list of
+    /// entries.
     #[test]
     fn behaves_as_a_list(steps in prop::collection::vec((0u8..4, 0u64..8, 1i32..5), 1..60)) {
         let mut tail = Tail::new(LogPosition::default());

@@ -1,13 +1,14 @@
-//! The file of a write cache: its format, its creation on a helper thread, and its records. Little-endian.
+//! The file of a write cache: its format, its creation on a helper thread, and its records. All numbers are
+//! little-endian.
 //!
 //! ```text
 //! file     | header block, 4 KiB | ring of records |
 //! header   | magic [8] | CRC-32C of the rest u32 | version u32 | seed u32 | boot id [36] |
 //! record   | WAL frame header, with the peer id in place of the commit index | record batch | padding to a multiple of 8 bytes |
 //! ```
-//! Invariants: the header and all blocks are durable before the first record is written, so a store never
-//! needs disk space. Records are never synced. Their checksums are seeded with the file's random seed, so
-//! that the content of a batch cannot be mistaken for a record.
+//! Invariants: the header and all blocks are durable before the first record is written, so writing a record
+//! through the mapping never needs disk space. Records are never synced. Their checksums are seeded with the
+//! file's random seed, so that the content of a batch cannot be mistaken for a record.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,13 +28,13 @@ const MAGIC: [u8; 8] = *b"chronWCA";
 /// The newest supported format. Newer formats are rejected (core/docs/safety.md, rule 25).
 pub(crate) const VERSION: u32 = 1;
 
-/// Records begin at multiples of this.
+/// Alignment of records in bytes.
 const ALIGNMENT: usize = 8;
 
 /// Maximum size of a write cache file.
 const FILE_BYTES_MAX: usize = 1 << 30;
 
-/// A new file is filled in writes of this length.
+/// Size of the writes that fill a new file with zeros.
 const FILL_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
@@ -52,7 +53,7 @@ impl Header {
     }
 }
 
-/// The write cache in a shard's WAL directory.
+/// Returns the path of the write cache in a shard's WAL directory.
 #[must_use]
 pub fn cache_path(directory: &Path) -> PathBuf {
     directory.join("write-cache")
@@ -77,7 +78,7 @@ pub fn remove_cache(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a write cache. Blocks.
+/// A blocking job that creates the file of a write cache.
 #[derive(Debug)]
 pub struct CacheJob {
     path: PathBuf,
@@ -156,7 +157,7 @@ pub(super) struct Record {
     pub(super) entry: LogEntry,
 }
 
-/// Bytes that a batch takes in the ring.
+/// Returns the number of bytes that a batch occupies in the ring.
 pub(super) fn record_len(entry: &LogEntry) -> u64 {
     (FRAME_HEADER + entry.data.len()).next_multiple_of(ALIGNMENT) as u64
 }
@@ -164,9 +165,10 @@ pub(super) fn record_len(entry: &LogEntry) -> u64 {
 /// The content of a write cache at startup.
 #[derive(Debug, Default)]
 pub(super) struct Content {
-    /// Every record that verifies, those of durable WAL writes included.
+    /// All valid records, including those whose WAL write is durable.
     pub(super) records: Vec<Record>,
-    /// The machine has restarted since the file was in use, or its header is corrupt.
+    /// Whether records may have been lost, because the machine has restarted since the file was in use or the
+    /// file's header is corrupt.
     pub(super) may_be_incomplete: bool,
 }
 

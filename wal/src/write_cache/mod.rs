@@ -1,14 +1,16 @@
-//! The write cache of a shard: copies of batches whose WAL write is not durable yet, in memory that survives
-//! a process crash (core/docs/safety.md, rule 33). Part of the shard's WAL. Runs on the shard's thread and
-//! makes no system calls.
+//! The write cache of a shard: copies of batches whose WAL write is not durable yet. The copies are kept in a
+//! ring buffer in a memory-mapped file, which survives a process crash (core/docs/safety.md, rule 33). Part
+//! of the shard's WAL. Runs on the shard's thread and makes no system calls.
 //!
 //! ```text
 //! put_entry ─▶ queued ─(copy)─▶ in the ring ─(its WAL write is durable)─▶ its space is free
 //! ```
 //! Invariants:
-//! - A batch is copied only if it extends its Raft log within the same term, and every earlier frame of its
-//!   Raft group is durable or copied. Startup therefore only ever appends ([`replay`]).
-//! - A copy is not overwritten before its WAL write is durable. Batches wait in order for free space.
+//! - A batch is copied only if it directly follows an entry of the same term in its Raft log, and every
+//!   earlier frame of its Raft group is durable or copied. Startup therefore only appends cached batches and
+//!   never overwrites entries ([`replay`]).
+//! - A copy is not overwritten before its WAL write is durable. If the ring is full, batches wait in order
+//!   for free space.
 
 mod dump;
 mod file;
@@ -33,7 +35,7 @@ struct CachedGroup {
     peer: PeerId,
     /// The last entry added to the WAL.
     last: Option<(RaftIndex, Term)>,
-    /// The newest WAL write with a frame of the group that is not cached.
+    /// The newest WAL write that holds an uncached frame of this Raft group.
     uncached_in: TurnNumber,
     /// The last entry copied to the cache.
     copied: Option<(RaftIndex, Term)>,
@@ -57,7 +59,7 @@ pub(crate) struct WriteCache {
     queue: VecDeque<Queued>,
     /// The ring position after the newest copy. Ring positions keep increasing across wraps.
     head: u64,
-    /// The position of the first copy of each WAL write that is not durable.
+    /// For each WAL write that is not durable yet, the ring position of its first copy.
     in_use: VecDeque<(TurnNumber, u64)>,
     /// The newest WAL write with queued or copied batches, and the number of those batches.
     newest: (TurnNumber, usize),
@@ -151,14 +153,15 @@ impl WriteCache {
         }
     }
 
-    /// Returns the index up to which the group's Raft log survives a process crash, if that entry belongs to
-    /// `term`.
+    /// Returns the index of the group's last cached entry, if that entry belongs to `term`. The Raft log
+    /// survives a process crash up to this index.
     pub(crate) fn cached_to(&self, group: RaftGroupId, term: Term) -> Option<RaftIndex> {
         let (index, own_term) = self.groups.get(&group)?.copied?;
         (own_term == term).then_some(index)
     }
 
-    /// Whether all `frames` of this WAL write are copied.
+    /// Whether every frame of WAL write `turn` has been copied. `frames` is the number of frames in that
+    /// write.
     pub(crate) fn holds_all(&self, turn: TurnNumber, frames: usize) -> bool {
         self.newest == (turn, frames) && self.queue.is_empty()
     }

@@ -1,10 +1,10 @@
 //! Moves the batches that a killed process left in its write cache into the WAL. Blocks; used only at
 //! startup.
 //!
-//! A batch is appended only if it directly follows the last entry of the same uncorrupted replica, and both
-//! belong to the replica's current term. To Raft this is a delayed append from the current leader, however
-//! old the cache is. The cache is removed once these batches are durable, so a crash at any step loses
-//! nothing.
+//! A cached batch is appended only if its replica is not corrupt and the batch directly follows that
+//! replica's last entry. The batch and that entry must both belong to the replica's current term. For Raft,
+//! this is equivalent to a delayed append from the current leader, however old the cache is. The cache is
+//! removed only once these batches are durable, so a crash at any step loses nothing.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub fn recover_with_cache(disk: &dyn Disk, config: &WalConfig) -> Result<Recover
     let missing = missing_entries(&recovered, content.records.into_iter().map(keyed).collect());
     if !missing.is_empty() {
         tracing::info!(shard = config.identity.shard.0, batches = missing.len(), "restoring the write cache");
-        // The shard recycles segments once it runs.
+        // Ignore the size limit here. The shard recycles the extra segments once it is running.
         let unbounded = WalConfig { wal_max_bytes: u64::MAX / 4, ..config.clone() };
         let mut wal = ShardWal::open(disk, unbounded, &mut recovered)?;
         for (group, entry) in &missing {
@@ -69,8 +69,9 @@ fn missing_entries(recovered: &Recovered, mut records: Records) -> Vec<(RaftGrou
             let own = records.keys().find(|key| key.0 == *group && key.3 <= index);
             (index, term) = own.map_or((index, term), |key| (RaftIndex(key.3.0 - 1), key.2));
         } else if term != state.hard.term {
-            // The batches from before a term change are durable, and no batch of an older term is reported as
-            // cached after it.
+            // The term has changed since the last entry, so there is nothing to restore. Batches from before
+            // a term change are durable, and after the change no batch of an older term is reported as
+            // cached.
             continue;
         }
         while let Some(entry) = records.remove(&(*group, state.peer, term, index.next())) {

@@ -93,7 +93,8 @@ fn kill_keeps_cached_batches_and_power_cut_keeps_a_prefix() {
         let (mut rig, mut rng) = (Rig::new(seed), SmallRng::seed_from_u64(seed));
         let (mut put, mut cached) = (vec![entry(1, 1, 10)], 1);
         for index in 2..rng.random_range(3..120) {
-            // Some are too large for the ring, and it fills between two WAL writes.
+            // Some batches are too large for the ring, and the ring sometimes fills up between two WAL
+            // writes.
             let bytes = if rng.random_bool(0.05) { 7_000 } else { rng.random_range(0..2_000) };
             put.push(entry(index, 1, bytes));
             cached = rig.put(index, 1, bytes);

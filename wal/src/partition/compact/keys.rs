@@ -8,7 +8,8 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 
 use crate::types::KafkaOffset;
 
-/// Number of u64 values per slot: two for the hash, and one for the offset plus 1, which is 0 in a free slot.
+/// Number of u64 values per slot. Two hold the hash. The third holds the offset plus 1, or 0 if the slot is
+/// free.
 const NUMBERS: usize = 3;
 /// Size of one slot in bytes.
 pub(super) const KEY_BYTES: usize = NUMBERS * size_of::<u64>();
@@ -103,7 +104,7 @@ mod tests {
     fn table_is_no_larger_than_needed() {
         assert!(KeyMap::new(100, 128 << 20).places.len() < 200 * NUMBERS);
         let mut keys = KeyMap::new(0, 0);
-        assert!(keys.note(b"", KafkaOffset(0)), "there is always some room");
+        assert!(keys.note(b"", KafkaOffset(0)), "even the smallest table has free slots");
         assert_eq!((keys.newest(b""), keys.newest(b"a")), (Some(KafkaOffset(0)), None));
     }
 }

@@ -11,13 +11,14 @@
 //!
 //! Invariants:
 //! - A segment is compacted only if it is closed, synced, below the last stable offset, and older than the
-//!   segment in the durable checkpoint. Data that startup verifies or truncates therefore never changes.
+//!   segment to which the WAL's durable checkpoint refers. Compaction therefore never changes data that
+//!   startup verifies or truncates.
 //! - Offsets, Raft indexes, terms and non-batch entries are preserved. An empty batch replaces removed
 //!   batches ([`crate::batch::removed`]).
 //! - A tombstone is removed only when it has expired and is below [`CompactionPolicy::tombstones_end`].
-//! - Records of aborted transactions supersede nothing and are removed. The remaining records lose their
-//!   transactional flag, because all their transactions ended below the last stable offset. Their markers can
-//!   then be removed like tombstones.
+//! - Records of aborted transactions are removed, and do not supersede other records. The remaining records
+//!   lose their transactional flag, because all their transactions ended below the last stable offset. The
+//!   markers of these transactions can then be removed like tombstones.
 
 mod keys;
 mod replace;
@@ -43,7 +44,8 @@ use crate::types::KafkaOffset;
 pub struct CompactionLimits {
     /// The last stable offset.
     pub below: KafkaOffset,
-    /// Base offset of the segment in the durable checkpoint. `None` is treated as the newest segment.
+    /// Base offset of the segment to which the WAL's durable checkpoint refers. `None` is treated as the
+    /// newest segment.
     pub checkpoint: Option<KafkaOffset>,
     /// `min.compaction.lag.ms`: records younger than this are not compacted.
     pub min_lag_ms: i64,
@@ -78,7 +80,7 @@ pub struct CompactionPolicy {
     pub producers: BTreeMap<i64, KafkaOffset>,
     /// The first offset of each aborted transaction, keyed by producer id and marker offset.
     pub aborted: BTreeMap<(i64, KafkaOffset), KafkaOffset>,
-    /// Bytes of memory for keys.
+    /// Maximum memory for the key map, in bytes.
     pub keys_bytes_max: usize,
     /// The current time, in Unix ms.
     pub wall_ms: i64,
@@ -150,8 +152,8 @@ impl PartitionLog {
         Some(Compaction::new(self, sources, policy))
     }
 
-    /// Returns the position of these segments if they all still exist and are consecutive. Retention may have
-    /// removed some.
+    /// Returns the position of the segments `ids` in the segment list, or `None` unless they all still exist
+    /// and are consecutive. Retention may have removed some of them.
     fn place_of(&self, ids: &[u64]) -> Option<usize> {
         let first = self.segments.iter().position(|segment| Some(&segment.files.id) == ids.first())?;
         let there = self.segments.iter().skip(first).take(ids.len()).map(|segment| segment.files.id);

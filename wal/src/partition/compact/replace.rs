@@ -68,7 +68,7 @@ impl Discard {
     }
 }
 
-/// The replacement of segments on the disk.
+/// The job that replaces the source segments on disk.
 pub(in crate::partition) struct ReplaceJob {
     cache: Arc<FileCache>,
     new: Arc<SegmentFiles>,
@@ -85,7 +85,7 @@ impl ReplaceJob {
         bases.filter(|base| *base != self.new.base_offset).collect()
     }
 
-    /// The names that old files have after the job.
+    /// Returns the paths to which the job renames the old files.
     pub(super) fn renamed(&self) -> Vec<PathBuf> {
         let dir = &self.new.dir;
         let paths = self.old_bases().into_iter().flat_map(|base| segment_paths(dir, base));
@@ -103,9 +103,9 @@ impl ReplaceJob {
         rename(disk, &dir.join(raft.clone() + COMPACTED), &dir.join(raft + REPLACING))?;
         // ORDER: the commit point is durable before the first old file is dropped.
         sync_dir(disk, dir)?;
-        // ORDER: mark the old segments as dropped before their names refer to the new segment, so that a read
-        // that opens one gets `Gone`. The shard learns of the new segment as soon as this job ends, so the
-        // remaining steps are a separate job.
+        // ORDER: mark the old segments as dropped before their file names refer to the new segment, so that a
+        // read that opens such a name fails with `Gone`. The shard learns of the new segment only when this
+        // job ends, so the remaining steps run as a separate job.
         self.old.iter().for_each(|files| self.cache.forget(files));
         self.cache.forget(&self.new);
         take_names(disk, dir, base, &self.old_bases())

@@ -12,11 +12,12 @@ use crate::records::{Marker, Record, Records, Retained, retain};
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
 /// Maximum number of removed batches that one round merges into an empty batch, in addition to those merged
-/// by an earlier round. A follower holds back their entries until it receives the empty batch.
+/// by an earlier round. The limit is needed because a follower keeps one empty entry per removed batch in
+/// memory until it receives the empty batch.
 const RUN_MAX: u64 = 10_000;
 
-/// Records the keys of a batch's records at or above `from`; the previous round may have ended within the
-/// batch. Returns the offset of the first record that did not fit in the key map.
+/// Adds the keys of a batch's records at or above `from` to the key map. `from` may be inside the batch, if
+/// the previous round ended there. Returns the offset of the first record that did not fit in the key map.
 pub(super) fn note_keys(
     keys: &mut KeyMap,
     batch: &[u8],
@@ -64,14 +65,14 @@ struct Run {
 #[derive(Debug, Default)]
 pub(super) struct Rewriter {
     run: Option<Run>,
-    /// Whether a batch was too large to decompress. Its values are kept, so the tombstones that delete them
-    /// must be kept too.
+    /// Whether this round has met a batch that is too large to decompress. That batch's records are all kept,
+    /// so tombstones that might delete them must be kept too.
     has_closed: bool,
 }
 
 impl Rewriter {
-    /// Processes one entry and passes the entries to write to `out`. `keys` contains every key below
-    /// `keys_end`.
+    /// Processes one entry, and calls `out` with each entry that is to be written. `keys` contains every key
+    /// below `keys_end`.
     pub(super) fn take(
         &mut self,
         entry: LogEntry,
@@ -195,7 +196,8 @@ impl Rewriter {
     }
 }
 
-/// Kafka's rule: the newest record of each key is kept, unless it is a tombstone below `tombstones_end`.
+/// Returns whether a record is kept. As in Kafka, the newest record of each key is kept, unless it is a
+/// tombstone below `tombstones_end`.
 fn stays(record: &Record<'_>, keys: &KeyMap, keys_end: KafkaOffset, tombstones_end: KafkaOffset) -> bool {
     if record.offset >= keys_end {
         return true;

@@ -31,10 +31,10 @@ const STEP_BYTES: usize = 4 << 20;
 
 /// The result of a compaction step.
 pub enum CompactionStep {
-    /// The step read this many bytes, and the next step may follow.
+    /// The step read the given number of bytes, and the round is not complete.
     Read(usize),
-    /// The step read this many bytes, and a segment is ready to replace its sources
-    /// ([`PartitionLog::replace`]). The round continues after the replacement.
+    /// The step read the given number of bytes, and a compacted segment is ready to replace its source
+    /// segments ([`PartitionLog::replace`]). The round continues after the replacement.
     Replace(Box<Replacement>, usize),
     /// The round is complete.
     Done,
@@ -57,7 +57,8 @@ pub struct Compaction {
     /// Index of the next entry to process.
     next: RaftIndex,
     rewriter: Rewriter,
-    /// Empty entries that the next batch may represent.
+    /// Empty entries that have not been written yet, because the next batch may be an empty batch that
+    /// represents them.
     held: Vec<LogEntry>,
     output: Option<Output>,
 }
@@ -109,7 +110,7 @@ impl Compaction {
         }
     }
 
-    /// The job that does the next step.
+    /// Returns the job that runs the next step.
     #[must_use]
     pub fn job(self) -> FileJob {
         FileJob(Work::Compact(Box::new(self)))

@@ -299,13 +299,13 @@ fn tombstone_outlives_the_deleted_value_and_is_removed_on_expiry() {
     rig.wall_ms += DAY_MS - 1;
     go_on(&mut rig, &mut model, &[(3, Some(3))]);
     assert!(rig.compact());
-    assert!(has(&rig, 2), "a reader may still need it");
+    assert!(has(&rig, 2), "the tombstone has not expired, so it is kept");
     rig.wall_ms += 1;
     go_on(&mut rig, &mut model, &[(4, Some(4))]);
     rig.sync();
     let unsure = CompactionPolicy { tombstones_end: KafkaOffset(2), ..policy(&rig) };
     assert!(rig.try_compact(unsure).unwrap());
-    assert!(has(&rig, 2), "a replica may still have the value");
+    assert!(has(&rig, 2), "the tombstone is kept, because a replica may still have the value");
     go_on(&mut rig, &mut model, &[(5, Some(5))]);
     assert!(rig.compact());
     assert!(!has(&rig, 2) && has(&rig, 1));
@@ -323,7 +323,7 @@ fn segments_that_startup_verifies_are_not_compacted() {
     let limits = CompactionLimits { checkpoint: Some(point.segment_base), ..rig.limits() };
     let synced = rig.log.compactable(&limits);
     rig.sync();
-    assert_eq!(rig.log.compactable(&limits), synced, "the checkpoint decides");
+    assert_eq!(rig.log.compactable(&limits), synced, "eligibility depends on the checkpoint, not on what is synced");
     assert!(rig.log.compactable(&rig.limits()).dirty_bytes > synced.dirty_bytes);
     let young = CompactionLimits { min_lag_ms: 5_000, wall_ms: 5_000, ..rig.limits() };
     assert_eq!(rig.log.compactable(&young), Compactable::default());
@@ -375,7 +375,7 @@ fn compacted_segment_is_discarded_if_retention_drops_its_sources() {
     };
     let job = rig.drop_below(KafkaOffset(30), 0, 0).unwrap();
     rig.run(job).unwrap();
-    let Err(discard) = rig.log.replace(new, 0, 0) else { panic!("its segments are gone") };
+    let Err(discard) = rig.log.replace(new, 0, 0) else { panic!("the replacement must fail, because its source segments were dropped") };
     rig.run(*discard).unwrap();
     let names = rig.disk.list_dir(&rig.dir()).unwrap();
     assert!(names.iter().all(|entry| !entry.name.ends_with(".cleaned")));
@@ -493,7 +493,7 @@ fn long_runs_of_removed_batches_cost_little() {
         let size = rig.log.bytes();
         assert!(
             size < ((entries.len() - closed + 30) * 110) as u64,
-            "{size} bytes, {closed} entries were compacted"
+            "the partition has {size} bytes after {closed} entries were compacted"
         );
     }
     Model { entries }.check_raft_log(&follower.entries(1), 0, 30_000);
@@ -546,10 +546,10 @@ fn batch_too_large_to_decompress_is_kept() {
     let left = rig.read_all(0);
     let offsets = batches(&left).map(|batch| batch.unwrap().0).filter(|info| !info.is_without_records());
     let offsets: Vec<i64> = offsets.map(|info| info.base_offset.0).take(2).collect();
-    assert_eq!(offsets, [1, 2], "the value and its tombstone");
+    assert_eq!(offsets, [1, 2], "the value and its tombstone are both kept");
 }
 
-/// A batch of producer 1 within a transaction, or the marker that ends it.
+/// Returns the next entry for a transactional batch or a transaction marker of producer 1.
 fn transactional(maker: &mut Maker, data: bytes::BytesMut) -> LogEntry {
     let mut data = data;
     crate::batch::assign(&mut data, KafkaOffset(maker.offset), Term(maker.term).leader_epoch());
@@ -597,7 +597,7 @@ fn compaction_removes_aborted_records_and_markers() {
         let all = records(&rig.read_all(0)).into_iter().filter(|record| record.2 == [1]);
         all.map(|record| (record.0, record.3)).collect()
     };
-    assert_eq!(controls(&rig), 2, "other replicas may not have them yet");
+    assert_eq!(controls(&rig), 2, "the markers are kept, because other replicas may not have them yet");
     assert_eq!(of_key(&rig), [(0, Some(vec![10; 30]))]);
     rig.append(&(0..60).map(|number| keyed(&mut maker, &[(100 + number, Some(2))])).collect::<Vec<_>>());
     assert!(rig.compact());

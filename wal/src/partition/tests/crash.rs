@@ -79,7 +79,7 @@ fn the_log_up_to_the_checkpoint_survives_a_crash_at_every_step() {
     crash_everywhere(&Maker::new().mixed(90), RaftIndex(30));
 }
 
-/// Without a term change, only the roll itself causes the new directory entries to be synced.
+/// The workload has no term change, so only the roll can trigger the sync of the new directory entries.
 #[test]
 fn a_roll_survives_a_crash_at_every_step() {
     let mut maker = Maker::new();

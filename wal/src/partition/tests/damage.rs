@@ -60,7 +60,7 @@ fn corrupt_batch_is_never_returned() {
     let second = entries.iter().filter(|entry| entry.kind == EntryKind::Batch).nth(1).unwrap();
     let position = entries[1].data.len() as u64;
     disk.flip_bit(&path, position + 70, 4);
-    // To keep startup fast, sealed segments are not read then.
+    // To keep startup fast, it does not read the batches of sealed segments, so reopening succeeds.
     rig.store.cache = Arc::new(FileCache::new(64));
     rig.reopen(point, LogStart::default());
     let error = rig.try_read(second.base_offset.0, 1000, true).unwrap().unwrap_err();
@@ -95,7 +95,7 @@ fn corruption_below_the_checkpoint_is_reported_with_its_position() {
     assert!(matches!(&error, FilesError::Damaged { position, .. } if *position == point.position - 1));
     disk.plant(&log, good);
 
-    // Any bit of any `.raft` file.
+    // A flipped bit in any byte of any `.raft` file is detected.
     for path in &raft {
         let good = disk.contents(path).unwrap();
         for position in 0..good.len() as u64 {

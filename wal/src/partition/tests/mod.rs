@@ -36,7 +36,8 @@ fn store() -> FileStore {
     FileStore { data_dir: PathBuf::from("/chronik/data"), cache: Arc::new(FileCache::new(64)) }
 }
 
-/// A batch of `count` records of `value_bytes` each whose timestamps count up from `timestamp`.
+/// Returns a batch of `count` records with values of `value_bytes` bytes. The records' timestamps count up
+/// from `timestamp`.
 fn batch(base: i64, term: u64, count: i64, timestamp: i64, value_bytes: usize) -> Bytes {
     let mut builder =
         BatchBuilder::new().base_offset(KafkaOffset(base)).leader_epoch(Term(term).leader_epoch());

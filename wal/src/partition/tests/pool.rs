@@ -12,7 +12,7 @@ use crate::planted::{Bug, plant};
 
 const POOL: PoolLimits = PoolLimits { bytes_max: 1 << 20, file_bytes_min: 8 << 10, keep_ms: 1_000 };
 const VALUE_BYTES: usize = 1_500;
-/// The leader epoch of the deleted batches. The new ones have a later one.
+/// The leader epoch of the deleted batches. The new batches have a higher epoch.
 const STALE_TERM: u64 = 1;
 
 fn batches(term: u64, count: usize) -> Vec<LogEntry> {
@@ -26,7 +26,8 @@ impl Rig {
         assert!(matches!(done, FileDone::Unlinked(Ok(()))), "{done:?}");
     }
 
-    /// Deletes the partition into the pool, and creates a new one with the same name.
+    /// Deletes the partition, moving its `.log` files into the pool, and creates a new partition with the
+    /// same name.
     fn recreate(&mut self) {
         self.sync();
         let new = PartitionLog::new(&self.store, identity(), LogStart::default(), LIMITS);
@@ -216,7 +217,7 @@ fn a_slow_reader_keeps_its_bytes() {
 #[test]
 fn a_real_file_is_reused_only_if_nothing_else_uses_it() {
     for user in ["nothing", "mapping", "handle", "hard link", "socket"] {
-        // Next to the test binary, which is on a real disk.
+        // Create the directory next to the test binary, so that it is on a real disk.
         let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let mut rig = Rig::at(Arc::new(OsDisk), FileStore { data_dir: root.path().join("data"), ..store() });
         let old = batches(STALE_TERM, 30);

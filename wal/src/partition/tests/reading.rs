@@ -88,7 +88,7 @@ fn timestamp_search_matches_a_linear_scan() {
     for timestamp in (900..16_000).step_by(37) {
         for from in [0, 7, 100] {
             let wanted = records.iter().find(|record| record.1 >= timestamp && record.0 >= from);
-            assert_eq!(rig.find_time(timestamp, from), wanted.copied(), "{timestamp} from {from}");
+            assert_eq!(rig.find_time(timestamp, from), wanted.copied(), "timestamp {timestamp}, from offset {from}");
         }
     }
     let highest = records.iter().map(|record| record.1).max().unwrap();
@@ -135,8 +135,8 @@ fn bytes_outlive_the_segment_that_they_come_from() {
     assert!(rig.try_read(0, 100, true).is_none());
 }
 
-/// Reads batches of up to 90 KB, and a few that exceed a whole read, with large reads. A read returns the
-/// same bytes from a buffer as from the mapping.
+/// Writes batches of up to 90 KB, and a few that are larger than one read, then reads them back with large
+/// reads. A read must return the same bytes whether it uses a read buffer or the mapping.
 fn large_reads(mut rig: Rig) -> Rig {
     rig.policy.segment_bytes = 6 << 20;
     rig.log.set_past_cache(true);
@@ -156,7 +156,7 @@ fn large_reads(mut rig: Rig) -> Rig {
                 read_bytes.extend_from_slice(&read.data);
                 next = read.next_offset.0;
             }
-            assert!(read_bytes == all, "{} bytes of {}", read_bytes.len(), all.len());
+            assert!(read_bytes == all, "the {} bytes read differ from the {} bytes written", read_bytes.len(), all.len());
         }
     }
     rig
@@ -227,7 +227,7 @@ fn more_partitions_than_descriptors_are_written_and_read() {
             let mut rig = Rig::at(Arc::new(crate::disk::OsDisk), store.clone());
             let identity = PartitionIdentity { partition, ..identity() };
             rig.log = PartitionLog::new(&store, identity, LogStart::default(), LIMITS);
-            // So that `.log` files are opened for O_DIRECT too.
+            // Bypass the page cache, so that each `.log` file is opened a second time, with O_DIRECT.
             rig.log.set_past_cache(true);
             rig
         })
@@ -250,7 +250,7 @@ fn more_partitions_than_descriptors_are_written_and_read() {
     assert!(descriptors_in(&store.data_dir) <= 10 && !store.cache.is_empty());
 }
 
-/// Kilobytes of a file that count as this process's memory through mappings.
+/// Returns how many KiB of a file are resident in this process's mappings.
 fn mapped_kib(path: &Path) -> usize {
     let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
     let mut of_file = false;
@@ -300,7 +300,7 @@ fn a_backlog_that_was_read_does_not_stay_in_memory() {
     assert!(kib <= bound_kib, "{kib} KiB are mapped after use");
 }
 
-/// A store in a directory of its own, which the guard removes.
+/// Returns a store in a new temporary directory, and the guard that removes the directory.
 pub(super) fn on_disk() -> (FileStore, tempfile::TempDir) {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");

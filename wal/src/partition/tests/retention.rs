@@ -28,7 +28,7 @@ fn segments_are_deleted_when_their_last_record_is_too_old() {
     );
     assert_eq!(candidate(2201), Some(2));
     assert_eq!(candidate(2601), Some(6));
-    assert_eq!(candidate(WEEK_MS), Some(10), "all of the active one has expired too");
+    assert_eq!(candidate(WEEK_MS), Some(10), "the active segment has expired too");
     assert_eq!(rig.log.retention_candidate(-1, -1, WEEK_MS, KafkaOffset(10)), None);
     assert_eq!(
         rig.log.retention_candidate(-1, 1000, WEEK_MS, KafkaOffset(5)),
@@ -102,7 +102,7 @@ fn a_log_start_within_a_segment_keeps_it() {
     rig.run(job).unwrap();
     assert_eq!(rig.log.start().base_offset, KafkaOffset(2));
     assert_eq!(rig.try_read(3, 1, true).unwrap().unwrap().next_offset, KafkaOffset(4));
-    assert!(rig.drop_below(KafkaOffset(10), 0, 0).is_some(), "but the active one stays");
+    assert!(rig.drop_below(KafkaOffset(10), 0, 0).is_some(), "all segments except the active one can be dropped");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn reset_restarts_the_log_at_the_snapshot() {
 }
 
 /// A segment that is rolled after the log start became durable is not dropped, although it is also below the
-/// offset.
+/// log start offset.
 #[test]
 fn only_segments_below_the_durable_log_start_are_dropped() {
     let (mut rig, mut maker, _) = ten_batches();

@@ -1,5 +1,5 @@
-//! Tests of what `log repair` keeps of corrupt files: a contiguous run of the original entries, which opens
-//! like any other partition log.
+//! Tests of the data that `log repair` keeps from corrupt files. It must be a contiguous run of the original
+//! entries, and must open like any other partition log.
 
 use super::*;
 use crate::disk::sim::Survival;

@@ -63,7 +63,7 @@ fn segments_roll_by_the_time_of_their_first_batch() {
     assert_eq!(rig.log.segment_count(), 1);
     rig.wall_ms += 1_000_000;
     rig.append(&[maker.other(EntryKind::Empty, &[])]);
-    assert_eq!(rig.log.segment_count(), 1, "the wall clock does not count, and only a batch rolls");
+    assert_eq!(rig.log.segment_count(), 1, "wall-clock time is ignored, and only a batch triggers a time-based roll");
     rig.append(&[maker.batch(1, 1)]);
     assert_eq!(rig.log.segment_count(), 2);
 }
@@ -180,8 +180,8 @@ fn roll_that_fails_on_a_full_disk_leaves_no_files() {
     assert_eq!(rig.entries(1).len(), 230);
 }
 
-/// Two rolls may get the same snapshot, from a later offset than both. If the second roll fails, it must not
-/// remove the first one's snapshot.
+/// Two rolls may get the same producer snapshot, taken at an offset beyond both rolls. If the second roll
+/// fails, it must not remove the snapshot that the first roll wrote.
 #[test]
 fn failed_append_keeps_an_existing_snapshot() {
     let disk = Arc::new(SimDisk::new(4));
@@ -264,7 +264,7 @@ fn deletion_renames_at_once_and_the_sweep_finishes_it() {
     assert!(!rig.disk.exists(&rig.dir()).unwrap());
     assert!(moved.ends_with("orders-3.CQkJCQkJCQkJCQkJCQkJCQ-delete"));
 
-    // Create a new partition with the same name, and a partition that the metadata does not know.
+    // Create a new partition with the same name, and a partition that is not in the cluster metadata.
     let mut maker = Maker::new();
     rig.append(&maker.mixed(20));
     let point = rig.sync();
@@ -311,7 +311,7 @@ fn dump_lists_the_batches() {
     assert!(lines[1].contains("offsets 3..4 count 2") && lines[1].contains("codec none"));
     assert!(lines.iter().all(|line| line.ends_with(" ok")));
 
-    // Blocks of a large batch that is not committed, without its header.
+    // Simulate an uncommitted direct write: blocks of a large batch without its header.
     let file = rig.disk.open(&path, OpenMode::ReadWrite).unwrap();
     file.write_all_at(&[5; 4096], 8192).unwrap();
     let mut text = Vec::new();
@@ -321,8 +321,8 @@ fn dump_lists_the_batches() {
     assert!(text.lines().count() == 3 && last.ends_with(" bytes without a committed batch"), "{last}");
 }
 
-/// A topic is deleted and recreated before the helper threads catch up. In either order of jobs, each topic
-/// touches only its own files.
+/// A topic is deleted and recreated before the helper threads have renamed the old directory. Whichever job
+/// runs first, each topic touches only its own files.
 #[test]
 fn a_successor_of_the_same_name_waits_for_the_directory() {
     let mut maker = Maker::new();
@@ -342,7 +342,8 @@ fn a_successor_of_the_same_name_waits_for_the_directory() {
     let job = next.append(&entries, POLICY, 0, &mut snapshot).unwrap();
     next.finished(job.run(&*disk)).unwrap();
 
-    // A partition that never had files deletes none of its successor's.
+    // Deleting a partition that never had files leaves the files of another partition with the same name
+    // untouched.
     let third = PartitionIdentity { topic_id: [11; 16], group: RaftGroupId(79), ..identity() };
     let empty = PartitionLog::new(&store, third, LogStart::default(), LIMITS);
     assert!(matches!(empty.delete().run(&*disk), FileDone::Moved(Ok(None))));
