@@ -409,10 +409,10 @@ const UNSTABLE_FROM: i16 = 7;
 /// Returns the error response for one group of an OffsetFetch. Version 1 has only per-partition error codes.
 ///
 /// On NOT_COORDINATOR, librdkafka finds the new coordinator but does not resend the request. It iterates over
-/// the partitions in the response, and if there are none (as in Kafka's response), the consumer keeps its
-/// assignment and waits for offsets forever (librdkafka issue 5586). It does retry a partition that has
-/// UNSTABLE_OFFSET_COMMIT, so that error is added for each partition. The Java clients and kafka-python stop
-/// at the group-level error.
+/// the partitions in the response. If there are none, as in Kafka's response, the consumer keeps its
+/// assignment and waits for offsets forever (librdkafka issue 5586). librdkafka does retry a partition that
+/// has UNSTABLE_OFFSET_COMMIT, so that error is added for each partition. The Java clients and kafka-python
+/// are not affected, because they ignore the partitions if the group has an error.
 pub(super) fn fetch_group_error(
     group: &OffsetFetchRequestGroup,
     error: ResponseError,
@@ -475,7 +475,8 @@ mod tests {
 
     #[test]
     fn groups_hash_as_in_java() {
-        // "console-consumer".hashCode() == 1716832281, "".hashCode() == 0, the last one is Integer.MIN_VALUE.
+        // In Java, "console-consumer".hashCode() == 1716832281 and "".hashCode() == 0. The hash code of
+        // "polygenelubricants" is Integer.MIN_VALUE.
         assert_eq!(partition_for_group("", 50), 0);
         assert_eq!(partition_for_group("a", 50), 97 % 50);
         assert_eq!(partition_for_group("ab", 50), (97 * 31 + 98) % 50);

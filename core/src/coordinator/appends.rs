@@ -2,7 +2,7 @@
 //!
 //! Appends are numbered in the order in which their records must appear in the partition log. A client
 //! waiting for an append gets a response when the result arrives or after `offsets.commit.timeout.ms`. The
-//! store waits for the result without a timeout, because an append can still be committed after its client
+//! `Store` waits for the result without a timeout, because an append can still be committed after its client
 //! has timed out.
 
 use std::collections::BTreeMap;
@@ -32,17 +32,18 @@ const RECORD_OVERHEAD_BYTES: usize = 16;
 pub(super) enum Completion {
     /// No follow-up. Used for expiry, deleted topics and groups that became empty.
     Nothing,
-    /// An earlier batch of a split append. If it fails, the final batch, `last`, is treated as failed too.
+    /// This batch is part of a split append, but not the final one. If it fails, the final batch, `last`, is
+    /// treated as failed too.
     Part { last: AppendToken },
     /// Send this response, or its error form if the append failed.
     Reply { waiter: Waiter, response: Box<GroupResponse> },
-    /// A group's first record. If it fails, the group is discarded.
+    /// The append is a group's first record. If it fails, the group is discarded.
     GroupCreated { group: Name },
-    /// The group leader's assignment for a generation.
+    /// The append stores the group leader's assignment for a generation.
     Assignment { group: Name, generation: i32, assignments: BTreeMap<Name, Bytes> },
-    /// A static member rejoined a stable group with a new member id.
+    /// The append stores the new member id of a static member that rejoined a stable group.
     StaticMember(Box<StaticRejoin>),
-    /// Group tombstones. The groups are `Dead` until the append completes.
+    /// The append contains group tombstones. The groups are `Dead` until it completes.
     GroupsDeleted { reply: Option<(Waiter, Box<DeleteGroupsResponse>)>, groups: Vec<Name> },
 }
 
@@ -53,8 +54,8 @@ pub(super) struct StaticRejoin {
     /// The member's previous state, restored if the append fails.
     pub(super) former: Member,
     pub(super) new_id: Name,
-    /// The group's previous leader. It is reported to clients below version 9, so that they do not compute a
-    /// new assignment.
+    /// The group's previous leader. It is reported as the leader to clients below JoinGroup version 9, so
+    /// that they do not compute a new assignment.
     pub(super) former_leader: Option<Name>,
 }
 
@@ -195,8 +196,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Defers an OffsetFetch until all appends currently in flight have completed. Returns the request if
-    /// none is in flight.
+    /// Defers an OffsetFetch until all appends currently in flight have completed. If no append is in flight,
+    /// returns the request, which the caller then serves immediately.
     pub(super) fn await_in_flight(&mut self, call: CallId, request: GroupRequest) -> Option<GroupRequest> {
         let append = self.store.newest_in_flight().and_then(|token| self.in_flight.get_mut(&token));
         let Some(append) = append else { return Some(request) };
@@ -272,8 +273,8 @@ impl GroupCoordinator {
             Completion::GroupsDeleted { reply: Some((waiter, response)), .. } => {
                 self.reply(waiter, GroupResponse::DeleteGroups(*response).failed(error));
             }
-            // Only group members wait for these, and they get their responses through the group's own
-            // waiters.
+            // The other completions have no waiting client except group members, whose pending requests the
+            // caller has already failed.
             _ => {}
         }
     }

@@ -86,10 +86,14 @@ impl GroupCoordinator {
         expired
     }
 
-    /// Whether an offset has expired under Kafka's rule (KIP-211). For a simple group, retention starts at
-    /// the commit. For an empty group, it starts when the group became empty. For a stable group of
-    /// consumers, it starts at the commit and applies only to topics that no member subscribes to. Offsets of
-    /// all other groups do not expire.
+    /// Whether an offset has expired under Kafka's rule (KIP-211). The start of the retention period depends
+    /// on the group:
+    /// - For a simple group (one that only stores offsets), it is the time of the commit.
+    /// - For an empty group, it is the time at which the group became empty.
+    /// - For a stable group of consumers, it is the time of the commit. Only offsets of topics that no member
+    ///   subscribes to can expire.
+    ///
+    /// Offsets of all other groups do not expire.
     fn is_expired(&self, group: &Group, topic: &str, value: &OffsetAndMetadata) -> bool {
         let since_ms = match (&group.protocol_type, group.state) {
             (None, _) => value.commit_timestamp_ms,

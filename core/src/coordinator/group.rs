@@ -52,7 +52,8 @@ pub(super) struct InitialDelay {
     pub(super) delay_ms: u64,
     /// Remaining time of the rebalance timeout.
     pub(super) remaining_ms: u64,
-    /// Whether a member joined during the current period, which allows another period to follow.
+    /// Whether a member joined during the current delay period. If so, the delay may be extended by another
+    /// period.
     pub(super) new_member_added: bool,
 }
 
@@ -73,7 +74,7 @@ pub(super) struct Group {
     static_members: BTreeMap<Name, Name>,
     /// Member ids issued with MEMBER_ID_REQUIRED whose clients have not rejoined yet.
     pub(super) pending_members: BTreeSet<Name>,
-    /// Members of this generation that have not synced.
+    /// Members of this generation that have not sent SyncGroup yet.
     pub(super) pending_sync: BTreeSet<Name>,
     /// The topics that the members subscribe to, or `None` if their metadata could not be parsed.
     subscribed_topics: Option<BTreeSet<Name>>,

@@ -97,15 +97,15 @@ impl GroupCoordinator {
         self.append(changes, Completion::GroupsDeleted { reply, groups: deleted });
     }
 
-    /// Adds the tombstones that delete a group. The offsets come first and the group last, so that the group
-    /// still exists if only a prefix is committed.
+    /// Adds the tombstones that delete a group. The group's own tombstone comes after those of its offsets,
+    /// so that the group still exists if only the first tombstones are committed.
     fn push_deletion(&self, name: &Name, changes: &mut Vec<Change>) {
         for (topic, slots) in self.store.offsets_of(name).into_iter().flatten() {
             let live = slots.iter().filter(|(_, slot)| slot.newest().is_some());
             changes.extend(live.map(|(index, _)| offset_tombstone(name, topic, *index)));
         }
-        // Also delete offsets that exist only in an open transaction. Committing it would otherwise recreate
-        // the group.
+        // Also delete offsets that exist only in an open transaction. Otherwise the group would be recreated
+        // when that transaction commits.
         let open = self.store.open.of_group(name);
         changes.extend(open.map(|(topic, partition)| offset_tombstone(name, topic, partition)));
         changes.push(Change::Group { group: name.clone(), value: None });

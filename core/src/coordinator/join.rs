@@ -17,8 +17,8 @@ use super::store::Change;
 pub(super) const VERSION_WITH_MEMBER_ID_REQUIRED: i16 = 4;
 /// First version in which a rejoining static leader can be instructed to skip the assignment (KIP-814).
 const VERSION_WITH_SKIP_ASSIGNMENT: i16 = 9;
-/// Timeout of a new member's first JoinGroup, during which it cannot send heartbeats (Kafka's
-/// `classicGroupNewMemberJoinTimeoutMs`).
+/// Timeout of a new member's first JoinGroup (Kafka's `classicGroupNewMemberJoinTimeoutMs`). The member
+/// cannot send heartbeats while it waits for the response.
 const NEW_MEMBER_JOIN_TIMEOUT_MS: u64 = 5 * 60 * 1000;
 /// Maximum number of pending member ids per group. Limited because a JoinGroup of a few bytes is enough to
 /// create one.
@@ -223,7 +223,8 @@ impl GroupCoordinator {
             awaiting_sync: None,
             is_new: true,
         });
-        // A disconnect may go unnoticed, because a connection is not read while it waits for a response.
+        // The member needs a timeout even while it waits. Its connection is not read until the response is
+        // sent, so a disconnect may go unnoticed.
         self.schedule_session(group, &member_id, NEW_MEMBER_JOIN_TIMEOUT_MS);
         self.prepare_rebalance_or_complete_join(group);
     }

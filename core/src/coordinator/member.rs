@@ -96,7 +96,8 @@ impl Member {
             .with_metadata(self.metadata(protocol))
     }
 
-    /// Returns the member's DescribeGroups entry. Metadata is included only if a protocol has been selected.
+    /// Returns the member's DescribeGroups entry. The member's metadata is included only if a protocol has
+    /// been selected.
     pub(super) fn described(&self, protocol: Option<&str>) -> DescribedGroupMember {
         DescribedGroupMember::default()
             .with_member_id(wire(&self.id))

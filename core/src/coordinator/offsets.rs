@@ -146,7 +146,7 @@ impl GroupCoordinator {
             return Err(ResponseError::CoordinatorNotAvailable);
         }
         if generation < 0 && group.state == State::Empty {
-            // An administrator, or a consumer that does not use group management.
+            // The commit comes from an admin client, or from a consumer that does not use group management.
             return Ok(());
         }
         if generation < 0 && request.member_id.is_empty() && instance_id.is_none() {
@@ -228,8 +228,8 @@ impl GroupCoordinator {
         if !is_unsettled {
             return self.answer_fetch(waiter, &request);
         }
-        // A consumer that takes over a partition must not start before an offset whose commit is about to be
-        // acknowledged to the previous owner.
+        // Wait for the commits in flight. Otherwise a consumer that takes over a partition could start from
+        // an older offset than the one that the previous owner is about to commit successfully.
         let waiting = GroupRequest::of_nobody(waiter.version, RequestKind::OffsetFetch(request));
         if let Some(GroupRequest { kind: RequestKind::OffsetFetch(request), .. }) =
             self.await_in_flight(waiter.call, waiting)
@@ -416,7 +416,8 @@ pub(super) fn in_transaction(response: OffsetCommitResponse) -> GroupResponse {
     GroupResponse::TxnOffsetCommit(TxnOffsetCommitResponse::default().with_topics(topics.collect()))
 }
 
-/// Sets the specific error of each nonexistent partition, regardless of the result for the other partitions.
+/// Sets the unknown-topic or unknown-partition error on each partition that does not exist, regardless of the
+/// result for the other partitions.
 fn refuse_unknown(response: &mut OffsetCommitResponse, topics: &[Named]) {
     for (topic, named) in response.topics.iter_mut().zip(topics) {
         for row in &mut topic.partitions {

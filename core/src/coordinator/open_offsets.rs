@@ -49,8 +49,9 @@ impl OpenOffsets {
         self.staged.insert(token, (producer, offsets));
     }
 
-    /// Handles the result of an append. If it was committed, its offsets become open and are numbered by
-    /// incrementing `order`. Returns their keys, or `None` if the append was not transactional.
+    /// Handles the result of an append. If it was committed, its offsets become open, and each takes its
+    /// sequence number from the counter `order`. Returns the keys of the offsets, or `None` if the append was
+    /// not transactional.
     pub(super) fn resolve(
         &mut self,
         token: AppendToken,

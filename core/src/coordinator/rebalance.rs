@@ -51,8 +51,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Ends the join phase if all remaining members have joined after one timed out. As in Kafka, the initial
-    /// delay is ignored in this case.
+    /// Called after a member has timed out. Ends the join phase if all remaining members have joined. As in
+    /// Kafka, the initial delay is ignored in this case.
     pub(super) fn complete_join_after_removal(&mut self, group: &mut Group) {
         if group.state == State::PreparingRebalance && group.have_all_joined() {
             self.complete_join(group);

@@ -22,8 +22,8 @@ use super::timers::{TimerKey, Timers};
 use super::topics::{Deletions, Topics};
 use super::transaction::ProducerEpoch;
 
-/// Maximum number of appends in flight, since each holds its keys in memory. Above it, requests that write
-/// get a retriable error.
+/// Maximum number of appends in flight. The limit exists because each append holds its keys in memory. When
+/// it is reached, requests that write get a retriable error.
 const APPENDS_IN_FLIGHT_MAX: usize = 16_384;
 /// Maximum number of groups per partition; further groups are rejected. Each group permanently uses a few
 /// hundred bytes.
@@ -46,7 +46,7 @@ pub(super) struct Clock {
     pub(super) wall_ms: i64,
 }
 
-/// The source of member ids. Each call returns 128 random bits, never repeated, for a version 4 UUID.
+/// The source of member ids. Each call returns 128 new random bits, from which a version 4 UUID is built.
 pub type MemberIdSource = Box<dyn FnMut() -> u128 + Send>;
 
 /// The group coordinator of one partition of `__consumer_offsets`.
@@ -100,8 +100,8 @@ impl GroupCoordinator {
         self.partition
     }
 
-    /// Applies new settings. Phases in progress, such as a group's first join phase, finish with the old
-    /// settings.
+    /// Applies new settings. A phase that is in progress, such as a group's first join phase, finishes with
+    /// the old settings.
     pub fn configure(&mut self, config: GroupConfig) {
         self.config = config;
     }
@@ -190,8 +190,8 @@ impl GroupCoordinator {
     }
 
     /// Stops serving after a loss of leadership. Every waiting client gets NOT_COORDINATOR, and all state is
-    /// discarded. Records in flight may or may not have reached the next leader, which loads whatever its log
-    /// contains.
+    /// discarded. Records in flight may or may not have reached the next leader, which loads whatever its
+    /// partition log contains.
     pub fn deactivate(&mut self) {
         let error = ResponseError::NotCoordinator;
         for (_, group) in std::mem::take(&mut self.groups) {
@@ -284,14 +284,16 @@ impl GroupCoordinator {
         std::mem::take(&mut self.actions)
     }
 
-    /// Returns the whole state as the records that the partition must retain. Records in flight count as
-    /// written. Every append taken so far must therefore precede these records in the partition log, and any
-    /// append that was rejected immediately must already have been reported.
+    /// Returns the whole state as the records that the partition must retain.
+    ///
+    /// Records in flight are treated as written. The caller must therefore write these records after every
+    /// append that it has taken so far. If it rejected an append immediately, it must report that result
+    /// before calling this function.
     pub fn live_records(&self) -> impl Iterator<Item = Record> {
         let timestamp_ms = self.clock.wall_ms;
         let groups = self.store.group_values().filter_map(move |(group, slot)| {
-            // Modern groups contribute only committed state. The same applies to a classic group that is
-            // being converted to a modern one.
+            // For a modern group, only committed state is returned. This also applies to a classic group that
+            // is being converted to a modern group.
             let value = slot.newest().or(slot.committed().filter(|_| self.modern.has(group)))?.clone();
             Some(Change::Group { group: group.clone(), value: Some(value) }.record(timestamp_ms))
         });
@@ -325,7 +327,8 @@ impl GroupCoordinator {
     fn refusal(&self, request: &GroupRequest) -> Option<GroupResponse> {
         match self.phase {
             Phase::Loading if matches!(request.kind, RequestKind::Heartbeat(_)) => {
-                // As in Kafka: no member loses its session because the coordinator is still loading.
+                // As in Kafka, the heartbeat succeeds, so that no member loses its session while the
+                // coordinator is loading.
                 return Some(GroupResponse::Heartbeat(Default::default()));
             }
             Phase::Loading => return Some(request.refused(ResponseError::CoordinatorLoadInProgress)),

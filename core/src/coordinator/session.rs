@@ -82,7 +82,8 @@ impl GroupCoordinator {
         result: Result<(), AppendError>,
     ) {
         let Some(mut group) = self.take(name) else { return };
-        // Otherwise a member has joined or left in the meantime, and a new rebalance has started.
+        // If the state or generation has changed, a member has joined or left in the meantime, and a new
+        // rebalance has started.
         if group.state == State::CompletingRebalance && group.generation == generation {
             match result {
                 Ok(()) => self.become_stable(&mut group, assignments),
@@ -107,8 +108,8 @@ impl GroupCoordinator {
             let assignment = member.assignment.clone();
             let response = synced(group, assignment);
             self.reply(waiter, GroupResponse::SyncGroup(response));
-            // A session timeout that fired while the member was waiting was ignored, so the session may have
-            // no timer.
+            // The session may have no timer, because a timeout that fires while the member is waiting is
+            // ignored.
             self.restart_session(group, &member_id);
         }
     }
@@ -305,7 +306,7 @@ fn check_heartbeat(group: &Group, request: &HeartbeatRequest) -> Result<(), Resp
     }
     match group.state {
         State::PreparingRebalance => Err(ResponseError::RebalanceInProgress),
-        // Consumers may heartbeat as soon as they have joined, before they sync.
+        // Consumers may send heartbeats as soon as they have joined, before they send SyncGroup.
         State::CompletingRebalance | State::Stable => Ok(()),
         State::Empty | State::Dead => Err(ResponseError::UnknownMemberId),
     }

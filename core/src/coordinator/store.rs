@@ -1,8 +1,8 @@
-//! The in-memory state of the partition's records. Each key has a committed value and pending values whose
-//! appends are in flight.
+//! The in-memory state of the partition's records. Each key has a committed value, and may have pending
+//! values whose appends are in flight.
 //!
-//! Client reads use the committed value. Decisions about what to write next use the newest value, pending or
-//! not, because it precedes the next record in the partition log.
+//! Client reads use the committed value. To decide what to write next, the coordinator uses the newest value,
+//! even if it is pending, because the next record will follow that value in the partition log.
 
 use std::collections::BTreeMap;
 
@@ -224,7 +224,7 @@ impl Store {
         }
     }
 
-    /// Returns the records of open transactions that no later offset has superseded.
+    /// Returns the offset records of open transactions, except offsets that a later commit has superseded.
     pub(super) fn open_records(&self, timestamp_ms: i64) -> Vec<(ProducerEpoch, Vec<Record>)> {
         let counts_still = |key: &RecordKey, order: u64| match key {
             RecordKey::Offset { group, topic, partition } => {

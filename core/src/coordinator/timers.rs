@@ -12,7 +12,7 @@ pub(super) enum TimerKey {
     Append(AppendToken),
     /// The end of a group's join phase.
     Join(Name),
-    /// The time by which all members of a generation must have synced.
+    /// The time by which all members of a generation must have sent SyncGroup.
     Sync(Name),
     /// The session timeout of a member or of a pending member id.
     Session { group: Name, member_id: Name },
@@ -24,7 +24,7 @@ pub(super) enum TimerKey {
     Member { group: Name, member_id: Name },
     /// The time to send or resend a request to a share coordinator.
     Errand(i64),
-    /// The timeout of a call that waits for share coordinator requests.
+    /// The timeout of a client request that is waiting for replies from share coordinators.
     Call(u64),
     /// The next refresh of a share group's partition positions.
     Positions(Name),

@@ -3,8 +3,8 @@
 //!
 //! An offset record contains the topic name and also the topic id, because the name may have been reused by
 //! the time the record is read. Only the cluster metadata shows whether that topic still exists. An offset
-//! without an id (written by an older version) is matched by name, and deleting a topic removes all such
-//! offsets committed before the deletion.
+//! without a topic id (written by an older version) is matched by name. Deleting a topic removes all such
+//! offsets that were committed before the deletion.
 //!
 //! Invariant: an offset is never returned for a topic other than the one it was committed for.
 
@@ -26,8 +26,9 @@ use super::store::{Change, Slot};
 
 /// First version of OffsetCommit and OffsetFetch that identifies topics by id (KIP-848).
 const BY_ID_FROM: i16 = 10;
-/// Maximum number of topic deletions remembered while another node is the coordinator. That node persists
-/// each deletion within a shard step or two, so they are needed only if it stops at that moment.
+/// Maximum number of topic deletions that this node remembers while another node is the coordinator. The
+/// coordinator persists each deletion within a shard step or two, so this node needs the list only if the
+/// coordinator fails during that time.
 const DELETIONS_KEPT_MAX: usize = 1_024;
 
 /// This node's view of the cluster's topics and group configs.
@@ -151,12 +152,13 @@ impl GroupCoordinator {
         self.topics.topic(topic).is_some_and(|known| known.holds(partition, value))
     }
 
-    /// Whether offsets were loaded for topics or partitions missing from the metadata. These were either
-    /// deleted or are not yet known to this node. The metadata must be at least as recent as the records
-    /// before [`GroupCoordinator::activate`] can tell the two cases apart.
+    /// Whether offsets were loaded for topics or partitions that are missing from the metadata. Such topics
+    /// were either deleted or are not yet known to this node. To distinguish the two cases,
+    /// [`GroupCoordinator::activate`] needs metadata that is at least as recent as the records.
     #[must_use]
     pub fn has_strays(&self) -> bool {
-        // With stale metadata, modern groups would revoke partitions that only this node does not know about.
+        // Modern groups always need current metadata. Otherwise they would revoke partitions that exist but
+        // that this node does not know about yet.
         self.modern.live_records(0).next().is_some()
             || self
                 .with_open(self.store.all_offsets())
@@ -207,8 +209,9 @@ impl GroupCoordinator {
 /// Group, topic and partition.
 type OffsetKey<'a> = (&'a Name, &'a Name, i32);
 
-/// Returns tombstones for the keys whose values all satisfy `is_gone`. A tombstone deletes both the committed
-/// and the pending offsets of its key, and some of those may belong to a re-created topic.
+/// Returns a tombstone for each key whose values all satisfy `is_gone`. All values are checked because a
+/// tombstone deletes both the committed and the pending offsets of its key, and some of those may belong to a
+/// re-created topic.
 fn tombstones<'a, I: Iterator<Item = (OffsetKey<'a>, &'a OffsetAndMetadata)>>(
     values: impl Fn() -> I,
     is_gone: impl Fn(&Name, i32, &OffsetAndMetadata) -> bool,

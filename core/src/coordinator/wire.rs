@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
         self.take(length).map(Bytes::copy_from_slice)
     }
 
-    /// The number of elements of an array, each of which takes at least `element_bytes_min` bytes.
+    /// Reads the element count of an array whose elements each take at least `element_bytes_min` bytes.
     pub(super) fn array_count(
         &mut self,
         flexible: bool,

@@ -11,10 +11,10 @@
 use std::sync::Arc;
 
 /// Number of entries above which a chunk is split in two. The cost of a change is the chunk size plus the
-/// number of chunks, and the two are about equal at 10,000 entries.
+/// number of chunks. These two numbers are about equal in a map with 10,000 entries.
 pub const CHUNK_ENTRIES_MAX: usize = 128;
 
-/// A sorted map with shared structure. `clone` copies one pointer.
+/// A sorted map whose copies share their unchanged chunks. `clone` copies one pointer.
 #[derive(Debug)]
 pub struct ChunkMap<K, V> {
     chunks: Arc<Vec<Chunk<K, V>>>,

@@ -1,13 +1,13 @@
 //! The commands of the metadata log. Each is one JSON record in a Kafka batch, and a batch is applied
 //! atomically.
 //!
-//! The active controller creates them on its shard 0, and `MetadataState` applies them on every node.
+//! The active controller creates the commands on its shard 0, and `MetadataState` applies them on every node.
 //!
-//! Compatibility rules: a field may be added if its default has the same meaning as its absence. Any other
-//! change raises [`FORMAT_VERSION`]. A record of a newer version is rejected (core/docs/safety.md, rule 25),
-//! because skipping it would make this node's state differ from the others'. Each record is written in the
-//! oldest version that supports its command, so that old and new nodes work together until the first new
-//! command is used.
+//! Compatibility rules: a field may be added if records without the field keep their meaning when it takes
+//! its default. Any other change raises [`FORMAT_VERSION`]. A record of a newer version is rejected
+//! (core/docs/safety.md, rule 25), because skipping it would make this node's state differ from that of the
+//! other nodes. Each record is written in the oldest version that supports its command, so that old and new
+//! nodes work together until the first new command is used.
 //!
 //! ```text
 //! {"version":1,"command":{"type":"delete_topic","id":"6f3c…"}}
@@ -35,7 +35,8 @@ pub const FORMAT_VERSION: u32 = 4;
 pub enum DecodeError {
     /// Written by a newer chronik.
     #[error(
-        "the metadata log holds a record of version {0}, this chronik reads up to {FORMAT_VERSION}: upgrade this node"
+        "the metadata log holds a record of version {0}, but this chronik reads only versions up to \
+         {FORMAT_VERSION}: upgrade this node"
     )]
     Newer(u32),
     /// The record is not a valid command.
@@ -87,7 +88,7 @@ pub enum ConfigScope {
     Broker(NodeId),
     /// All brokers.
     Cluster,
-    /// One group, whether it exists or not. Since version 4.
+    /// One consumer, share or streams group, which need not exist. Since version 4.
     Group(String),
 }
 
@@ -95,7 +96,7 @@ pub enum ConfigScope {
 /// (core/docs/safety.md, rule 21).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId {
-    /// The node that forwarded it.
+    /// The node that forwarded the request.
     pub node: NodeId,
     /// The sender's incarnation, which is generated at each start.
     pub incarnation: u64,
@@ -109,19 +110,19 @@ pub struct RequestId {
 pub enum Command {
     /// Sets the permanent cluster id. The first command of every metadata log.
     MintClusterId {
-        /// 22 characters of URL-safe base64, as Kafka's.
+        /// The cluster id: 22 characters of URL-safe base64, as in Kafka.
         cluster_id: String,
     },
     /// Registers a broker that has started or changed its addresses. A new broker joins the metadata quorum.
-    /// A broker with a different data directory than before becomes a new peer in each of its Raft groups
+    /// If the broker's data directory has changed, the broker gets a new peer id in each of its Raft groups
     /// (core/docs/safety.md, rule 8).
     RegisterBroker {
         /// The broker.
         node: NodeId,
-        /// Its data directory (rule 8).
+        /// The id of the broker's data directory (rule 8).
         #[serde(with = "uuid_text")]
         directory: Uuid,
-        /// Generated at each start.
+        /// An id that the broker generates at each start.
         #[serde(with = "uuid_text")]
         incarnation: Uuid,
         /// Its rack.
@@ -169,7 +170,7 @@ pub enum Command {
     },
     /// Sets and removes configs.
     ChangeConfigs {
-        /// The topic, the broker or all brokers that they belong to.
+        /// The resource that the configs belong to.
         scope: ConfigScope,
         /// The new values; `None` removes a config.
         changes: BTreeMap<String, Option<String>>,
@@ -183,7 +184,8 @@ pub enum Command {
         /// Number of ids.
         count: i64,
     },
-    /// Records a partition's leader and ISR, as a hint until the first leadership event arrives (rule 14).
+    /// Records a partition's leader and ISR. A node uses them as a hint until it receives its first
+    /// leadership event for the partition (rule 14).
     RecordLeader {
         /// The topic.
         #[serde(with = "uuid_text")]
@@ -197,14 +199,16 @@ pub enum Command {
         /// The ISR.
         in_sync: Vec<NodeId>,
     },
-    /// Sets a partition's target replicas, to which its leader then moves the Raft group (rule 9).
+    /// Sets a partition's target replicas. The partition's leader then changes the Raft membership to match
+    /// (rule 9).
     PlaceReplicas {
         /// The topic.
         #[serde(with = "uuid_text")]
         id: Uuid,
         /// The partition.
         partition: i32,
-        /// The replicas. Each has its current peer id or one that has never been used.
+        /// The replicas. An existing replica keeps its peer id, and a new replica gets an id that has never
+        /// been used.
         replicas: Vec<Replica>,
     },
     /// Records that the partition's Raft membership has reached the target of [`Command::PlaceReplicas`],
@@ -225,7 +229,8 @@ pub enum Command {
     /// Sets the target members of the metadata quorum, as [`Command::PlaceReplicas`] does for a partition.
     /// The first such command lists the cluster's founding nodes and completes immediately.
     PlaceMetadataReplicas {
-        /// The members. Each has its current peer id or one that has never been used.
+        /// The members. An existing member keeps its peer id, and a new member gets an id that has never been
+        /// used.
         replicas: Vec<MetadataReplica>,
     },
     /// Records that the Raft membership of the metadata quorum has reached its target.
@@ -233,8 +238,8 @@ pub enum Command {
         /// The membership that was reached, in any order. It must still equal the target.
         replicas: Vec<MetadataReplica>,
     },
-    /// Marks or unmarks a broker as draining. Internal topics get no additional replicas on a marked broker,
-    /// and once it is empty it gets no new partitions. Since version 2.
+    /// Marks or unmarks a broker as draining. A draining broker gets no additional replicas of internal
+    /// topics. Once it has no replicas left, it gets no new partitions either. Since version 2.
     MarkDraining {
         /// The broker.
         node: NodeId,
@@ -273,7 +278,7 @@ pub enum Command {
         /// The new values by Kafka quota name; `None` removes a quota.
         changes: Vec<(String, Option<f64>)>,
     },
-    /// Removes delegation tokens, and stores one. Since version 3.
+    /// Removes delegation tokens, and optionally stores one. Since version 3.
     ChangeTokens {
         /// The ids of the tokens to remove.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -328,15 +333,15 @@ pub const WRITE_CACHING: &str = "write.caching";
 /// The level of [`WRITE_CACHING`] once the config has been set for a topic or a broker.
 pub const WRITE_CACHING_USED: i16 = 2;
 
-/// Kafka's transaction feature. From level 2, partition leaders add partitions to a transaction on the
-/// client's behalf, and the client gets a new epoch for each transaction (KIP-890).
+/// Kafka's transaction feature. At level 2 and above, partition leaders add partitions to a transaction on
+/// the client's behalf, and the client gets a new epoch for each transaction (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The highest level of [`TRANSACTION_VERSION`].
 pub const TRANSACTION_VERSION_MAX: i16 = 2;
 
-/// Counts changes to Kafka's own features. It is stored as a feature so that every chronik version preserves
-/// it.
+/// A counter of the changes to Kafka's own features. The counter is itself stored as a feature, so that every
+/// chronik version preserves it.
 pub const FEATURES_EPOCH: &str = "features.epoch";
 
 impl Command {

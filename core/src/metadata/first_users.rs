@@ -60,8 +60,8 @@ fn user(line: &str) -> Result<PasswordChange, String> {
     let (salt, salted) = match (fields.password, fields.salted_password) {
         (Some(""), _) => return Err("the password is empty".to_owned()),
         (Some(password), None) => {
-            // Check before hashing, whose time grows with the iteration count, so that a value such as a
-            // billion fails immediately.
+            // Check the iteration count before hashing, because a count such as a billion would take very
+            // long to hash.
             if !ITERATIONS.contains(&iterations) {
                 return Err(out_of_bounds());
             }
@@ -97,8 +97,8 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Parses the fields as Kafka does: they are separated by commas, so a password cannot contain one, and
-    /// quotes around a value are removed.
+    /// Parses the fields as Kafka does. Fields are separated by commas, so a password cannot contain a comma.
+    /// Quotes around a value are removed.
     fn read(text: &'a str) -> Result<Self, String> {
         let mut fields = Self::default();
         for field in text.split(',') {

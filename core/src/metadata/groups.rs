@@ -21,10 +21,11 @@ pub type GroupConfigs = BTreeMap<String, Arc<ConfigMap>>;
 pub struct GroupRules {
     /// The explicitly set group configs.
     pub configs: Arc<GroupConfigs>,
-    /// The kinds that are missing from `group.coordinator.rebalance.protocols`.
+    /// The group kinds that are disabled because `group.coordinator.rebalance.protocols` does not list them.
     pub turned_off: Vec<Kind>,
     usual: Arc<Settings>,
-    /// Settings by config map, shared because many groups have identical configs.
+    /// The resolved settings for each distinct config map. Many groups have identical configs and share one
+    /// entry.
     by_configs: BTreeMap<Arc<ConfigMap>, Arc<Settings>>,
 }
 

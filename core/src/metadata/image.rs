@@ -1,13 +1,13 @@
-//! The serialized metadata state. Raft snapshots of the metadata quorum contain it, so that the metadata log
-//! can be truncated.
+//! The metadata image: the serialized metadata state. Raft snapshots of the metadata quorum contain an image,
+//! so that the metadata log can be truncated.
 //!
 //! Layout: the 8 bytes `CHRNKMDI`, the version as a little-endian u32, then JSON. The enclosing frame or file
 //! provides the checksum. A newer version is rejected (core/docs/safety.md, rule 25).
 //!
 //! An image is written in the oldest version that can represent the state:
 //! - Version 2 adds draining and removed brokers.
-//! - Version 3 adds the base membership of a Raft group in which a replica lost its log while it was being
-//!   removed.
+//! - Version 3 adds the base membership of a Raft group (its members before the current reassignment). It is
+//!   stored only if a replica lost its log while it was being removed.
 //! - Version 4 adds users, ACLs and quotas.
 //! - Version 5 adds group configs.
 
@@ -40,7 +40,8 @@ pub enum ImageError {
     #[error("not a metadata image: it does not begin with CHRNKMDI")]
     NoImage,
     /// Written by a newer chronik.
-    #[error("metadata image of version {0}, this chronik reads up to {IMAGE_VERSION}: upgrade this node")]
+    #[error("the metadata image has version {0}, but this chronik reads only versions up to {IMAGE_VERSION}: \
+         upgrade this node")]
     Newer(u32),
     /// The JSON does not match the schema.
     #[error("corrupt metadata image: {0}")]

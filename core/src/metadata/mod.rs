@@ -1,17 +1,23 @@
 //! The cluster metadata: brokers, topics, configs, producer ids.
 //!
-//! Reading order: `command` (the entries of the metadata log), `state` (the result of applying them) with its
-//! data structure `chunk_map` and its serialized form `image`, `controller` (converts admin requests to
-//! commands), `placement` (replica assignment), `snapshot` (the view that every shard reads), `producer_ids`,
-//! `security`, `recency` (how long a node may use possibly stale ACLs), `first_users` (the initial users of a
-//! new cluster).
+//! The modules, in reading order:
+//! - `command`: the entries of the metadata log.
+//! - `state`: the result of applying the entries. `chunk_map` is its data structure, and `image` its
+//!   serialized form.
+//! - `controller`: converts admin requests to commands.
+//! - `placement`: replica assignment.
+//! - `snapshot`: the view of the metadata that every shard reads.
+//! - `producer_ids` and `security`.
+//! - `recency`: limits how long a node may use ACLs that could be stale.
+//! - `first_users`: the initial users of a new cluster.
 //!
-//! The state and the controller are on shard 0, which publishes the snapshot to all shards once per step.
+//! The state and the controller are on shard 0, which publishes the snapshot to all shards at most once per
+//! shard step.
 //!
 //! Invariants:
 //! - Only `state::MetadataState::apply` changes the state, and only with committed commands.
 //! - Raft group ids and peer ids are never reused, and a re-created topic has a different id.
-//! - A leader in the snapshot is replaced only by a leader of a newer term, and is never erased.
+//! - A partition leader in the snapshot is replaced only by a leader of a newer term, and is never erased.
 
 pub(crate) mod bootstrap;
 pub(crate) mod chunk_map;

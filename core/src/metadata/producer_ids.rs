@@ -1,8 +1,9 @@
 //! A node's pool of producer ids. It obtains blocks from the metadata quorum and allocates ids one at a time.
 //!
-//! Owned by shard 0 of each node. The rest of a block is lost when the node stops. Ids are never reused,
-//! because a block belongs to the incarnation of the node that was registered at the block's position in the
-//! metadata log. (After a power loss, a node may replay the allocation of blocks that it has already used.)
+//! Owned by shard 0 of each node. The unused ids of a block are lost when the node stops. After a power loss,
+//! a node may replay the allocation of blocks that it has already used. Ids are still never reused, because a
+//! block belongs to one incarnation of the node: the one that was registered when the block was written to
+//! the metadata log.
 
 /// Number of ids per block (Kafka's `ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE`): one metadata entry per
 /// thousand producers.

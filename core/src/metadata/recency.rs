@@ -2,9 +2,10 @@
 //! 30).
 //!
 //! ACLs and passwords change through the metadata log, and a node that is partitioned or paused misses those
-//! changes. Each node therefore periodically requests the last log index of every member of the metadata
-//! quorum. Every committed entry is in the logs of a majority. So once this node has published up to the last
-//! indexes reported by a majority, it has everything that was committed when it sent the request:
+//! changes. Each node therefore periodically runs a *survey*: it requests the last log index of every member
+//! of the metadata quorum. Every committed entry is in the logs of a majority. Suppose that this node has
+//! published all entries up to the indexes that a majority reported. It then has every entry that was
+//! committed when it sent the request:
 //!
 //! ```text
 //! shard 0 ──last log index?──▶ members ──▶ [`Survey`]: a majority had no entry beyond those published here
@@ -12,8 +13,9 @@
 //! ```
 //! This works without a leader and while the metadata quorum is quiescent. Pure.
 //!
-//! Invariant: a node's metadata counts as fresh only on the basis of its own request, and freshness is
-//! measured from the time the request was sent. Slow replies and process pauses therefore cannot extend it.
+//! Invariant: a node considers its metadata fresh only on the basis of its own survey, and measures freshness
+//! from the time at which it sent the request. Slow replies and process pauses therefore cannot extend the
+//! time for which the metadata counts as fresh.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,11 +34,11 @@ pub const RIGHTS_HOLD_MS: u64 = 10_000;
 /// Interval between surveys. Several surveys can fail within [`RIGHTS_HOLD_MS`] without affecting clients.
 pub const SURVEY_EVERY_MS: u64 = 2_000;
 
-/// Minimum interval at which a node that is rejecting clients resends its request. Resending is needed
-/// because members that are still forming the quorum do not reply.
+/// Minimum interval between resends of the survey request while a node is rejecting clients. Resending is
+/// needed because members that are still forming the quorum do not reply.
 const REPEAT_MS: u64 = 50;
 
-/// The [`Recency::until_ms`] of a node that no other node can be ahead of.
+/// The value of [`Recency::until_ms`] for a node whose metadata cannot be older than that of any other node.
 const FOR_GOOD: u64 = u64::MAX;
 
 /// The time until which a node's ACLs and credentials may be used. There is one per node: shard 0 writes it
@@ -47,7 +49,7 @@ const FOR_GOOD: u64 = u64::MAX;
 pub struct Recency {
     /// Whether any listener authenticates or authorizes clients. If none does, no surveys are needed.
     is_needed: bool,
-    /// 0 until freshness is first confirmed.
+    /// The time until which the metadata is fresh; 0 until freshness is first confirmed.
     until_ms: AtomicU64,
 }
 
@@ -74,7 +76,8 @@ impl Recency {
     /// Whether this node's ACLs and credentials may be used at `now_ms`. Costs one load and one comparison.
     #[must_use]
     pub fn holds(&self, now_ms: u64) -> bool {
-        // ORDER: relaxed is sufficient. Seeing a new value late only rejects clients for a moment longer.
+        // ORDER: relaxed is sufficient. A shard that sees a new value late only rejects clients for a moment
+        // longer.
         now_ms < self.until_ms.load(Ordering::Relaxed) || is_planted(Bug::RightsOutlived)
     }
 
@@ -123,7 +126,8 @@ impl Survey {
         self.number
     }
 
-    /// Returns the start time of the survey, as of which its result is valid.
+    /// Returns the start time of the survey. A successful survey proves that the metadata was current at that
+    /// time.
     pub(crate) fn asked_ms(&self) -> u64 {
         self.asked_ms
     }
@@ -133,7 +137,7 @@ impl Survey {
         now_ms >= self.asked_ms + SURVEY_EVERY_MS
     }
 
-    /// Marks a node as requested. Returns whether the request still had to be sent.
+    /// Records that the request is sent to a node. Returns false if it had already been sent.
     pub(crate) fn is_to_ask(&mut self, node: NodeId) -> bool {
         self.asked.insert(node)
     }
@@ -156,7 +160,8 @@ impl Survey {
     /// Records the last log index reported by a replica.
     pub(crate) fn told(&mut self, number: u64, peer: PeerId, end: RaftIndex) {
         if number == self.number {
-            // Keep the first reply. With later replies, a busy log could stay ahead of this node forever.
+            // Keep only the first reply. If later replies replaced it, this node might never catch up with a
+            // log that keeps growing.
             self.ends.entry(peer).or_insert(end);
         }
     }
@@ -174,7 +179,7 @@ mod tests {
     #[test]
     fn permissions_expire_a_fixed_time_after_the_last_confirmation() {
         let recency = Recency::new(true);
-        assert!(!recency.holds(0) && !recency.holds(RIGHTS_HOLD_MS), "never confirmed");
+        assert!(!recency.holds(0) && !recency.holds(RIGHTS_HOLD_MS), "metadata that was never confirmed must not count as fresh");
         recency.confirm(5_000);
         assert!(recency.holds(5_000 + RIGHTS_HOLD_MS - 1) && !recency.holds(5_000 + RIGHTS_HOLD_MS));
         recency.confirm_for_good();
@@ -187,7 +192,7 @@ mod tests {
         let (own, other, third) = (PeerId(1), PeerId(2), PeerId(3));
         let mut survey = Survey::new(7, 1_000, own, RaftIndex(5));
         survey.told(6, other, RaftIndex(4));
-        assert!(!survey.ended_by(other, RaftIndex(9)), "a reply to an earlier survey");
+        assert!(!survey.ended_by(other, RaftIndex(9)), "a reply to an earlier survey must be ignored");
         survey.told(7, other, RaftIndex(6));
         assert!(!survey.ended_by(other, RaftIndex(5)) && survey.ended_by(other, RaftIndex(6)));
         assert!(survey.ended_by(own, RaftIndex(5)) && !survey.ended_by(third, RaftIndex(9)));

@@ -1,5 +1,5 @@
-//! Requests to the active controller, from clients of any node and from the nodes themselves, and its
-//! replies.
+//! Requests to the active controller, and its replies. The requests come from the clients of any node and
+//! from the nodes themselves.
 //!
 //! Variants that wrap a Kafka message are sent between nodes in Kafka's encoding, in the version given here.
 //! The others are sent as JSON (`forward/mod.rs`). To add a request, add its variants to
@@ -26,8 +26,8 @@ use super::controller::AdminResponse;
 use super::security::{PasswordChange, TokenChange, UserResult};
 use super::state::Broker;
 
-/// The Raft membership that a partition leader has reached, in which all members are voters, and the replica
-/// assignment that it was following.
+/// A partition leader's report that a reassignment is complete. It contains the Raft membership that was
+/// reached, in which all members are voters, and identifies the replica assignment that the leader followed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reached {
     /// The members.
@@ -35,9 +35,9 @@ pub struct Reached {
     /// Index of the Raft entry that established this membership.
     #[serde(default)]
     pub index: RaftIndex,
-    /// The replicas that this assignment removes. A later assignment may have the same target but more
-    /// replicas to remove, because a replica whose addition it cancelled may have become a member. `None` if
-    /// the sending node does not report them.
+    /// The replicas that this assignment removes, or `None` if the sending node does not report them. The
+    /// target alone does not identify an assignment. A later assignment may have the same target but remove
+    /// more replicas, because a replica may have become a member before its addition was cancelled.
     #[serde(default)]
     pub going: Option<Vec<Replica>>,
 }
@@ -91,7 +91,7 @@ pub enum ControllerRequest {
     AlterToken(TokenChange),
     /// AlterClientQuotas.
     AlterQuotas(AlterClientQuotasRequest),
-    /// Creates the nonexistent topics listed in a Metadata request.
+    /// Creates the topics in a Metadata request that do not exist yet.
     AutoCreate(Vec<String>),
     /// Announces that the first consumer or streams group is about to be created.
     UseGroups,
@@ -123,8 +123,8 @@ pub enum ControllerRequest {
 
 impl ControllerRequest {
     /// A request that completes once the requesting node has applied every change that was acknowledged
-    /// earlier on any node. It creates zero topics, so it changes nothing, and an active controller of any
-    /// version replies after hearing from its quorum.
+    /// earlier on any node. It is an `AutoCreate` with no topics, so it changes nothing. An active controller
+    /// of any version replies to it only after confirming its leadership with the quorum.
     pub const CATCH_UP: Self = Self::AutoCreate(Vec::new());
 
     /// Whether this is [`Self::CATCH_UP`].

@@ -66,7 +66,7 @@ pub enum TokenChange {
     },
 }
 
-/// The result of one user's credential changes, which are applied either all or none.
+/// The result of one user's credential changes, which are applied atomically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserResult {
     /// The user.
@@ -100,8 +100,9 @@ impl SecurityState {
         self.credentials.get(&UserKey { user: user.to_owned(), mechanism })
     }
 
-    /// Returns the decoy used to respond to unknown user names, so that clients cannot find out which users
-    /// exist. Its secret is the same on every node and across restarts.
+    /// Returns the decoy: the parameters of a fake credential that is used for unknown user names, so that
+    /// clients cannot find out which users exist. The decoy's secret is the same on every node and across
+    /// restarts.
     #[must_use]
     pub fn decoy(&self) -> Decoy<'_> {
         match self.credentials.values().next() {

@@ -5,15 +5,17 @@
 use bytes::Bytes;
 use chronik_wal::types::NodeId;
 
-/// In a broker entry of a DescribeCluster response, an empty field that is present if the broker is marked as
-/// draining. In an AlterPartitionReassignments request, sets or clears that mark.
+/// The tag of the drain mark. In a DescribeCluster response, a broker entry has an empty field with this tag
+/// if the broker is marked as draining. In an AlterPartitionReassignments request, the field sets or clears
+/// the mark.
 pub(crate) const DRAINING: i32 = 0x4348_524b;
 
-/// An empty field in a DescribeLogDirs request. If it is present, the response includes the same tag in the
-/// log directory, with the number of shards (`u16`), and in each partition, with its Raft group id (`u64`).
+/// The tag of the shard information in DescribeLogDirs. If the request has an empty field with this tag, the
+/// response uses the tag in two places. The log directory gets the number of shards (`u16`), and each
+/// partition gets its Raft group id (`u64`).
 pub(crate) const SHARDS: i32 = DRAINING + 1;
 
-/// The value of [`DRAINING`] in a request.
+/// Encodes the value of the [`DRAINING`] field in a request.
 pub(crate) fn encode_drain_mark(node: NodeId, draining: bool) -> Bytes {
     [&node.0.to_be_bytes()[..], &[u8::from(draining)]].concat().into()
 }

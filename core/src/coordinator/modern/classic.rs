@@ -1,9 +1,10 @@
-//! Members of a consumer group that use the classic protocol, while an application migrates between the two
-//! protocols.
+//! Members of a consumer group that use the classic protocol. They exist while an application migrates
+//! between the classic and the consumer protocol.
 //!
 //! For such a member, JoinGroup performs the next reconciliation step and does not wait for other members.
 //! The generation is the member's own epoch, and there is no group leader. SyncGroup returns the member's
-//! assignment. Heartbeat makes the member rejoin when another step is due.
+//! assignment. When another step is due, Heartbeat returns REBALANCE_IN_PROGRESS, which makes the member
+//! rejoin.
 
 use chronik_net::codec::{ErrorCode, Fault};
 use kafka_protocol::ResponseError;

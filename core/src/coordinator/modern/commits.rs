@@ -42,8 +42,8 @@ impl ModernGroups {
             return Ok(());
         }
         let member = group.members.get(id.unwrap_or_default()).ok_or(ResponseError::UnknownMemberId)?;
-        // Accept the previous epoch too, because some clients start at the end of the partition if the
-        // request fails.
+        // Accept the previous epoch too, because some clients skip to the end of the partition if their
+        // OffsetFetch fails.
         if [member.current.epoch, member.current.previous_epoch].contains(&epoch) {
             Ok(())
         } else {
@@ -100,7 +100,8 @@ impl ModernGroup {
         Err(if version.is_some() { stale(member) } else { ResponseError::IllegalGeneration })
     }
 
-    /// Returns the epoch at which a member was assigned a partition, or the task that reads the partition.
+    /// Returns the epoch at which a partition was assigned to a member. In a streams group, the assignment of
+    /// the task that reads the partition is used.
     fn held_since(&self, member: &Member, topic: &KnownTopic, number: i32) -> Option<i32> {
         let mut parts = self.application.subtopologies().iter();
         let reader = parts.find(|part| part.inputs().any(|name| *name == topic.name));
@@ -141,7 +142,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Converts an empty modern group to a classic group, so that the classic code path can delete it.
+    /// If a modern group is empty, converts it to a classic group, so that the code for classic groups can
+    /// delete it.
     pub(in crate::coordinator) fn prepare_deletion(&mut self, id: &str) {
         if self.modern.groups.get(id).is_some_and(|group| group.members.is_empty() && group.shared.is_empty())
         {

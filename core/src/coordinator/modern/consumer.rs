@@ -80,9 +80,9 @@ impl GroupCoordinator {
         Ok(self.heartbeat_answer(group, id, has_news || is_full, beat.member_epoch))
     }
 
-    /// Replaces the member that holds an instance id with a new member, which inherits its current and target
-    /// assignments. The old member must have left first, unless either member uses the classic protocol,
-    /// which has no temporary leave.
+    /// Replaces the member that holds an instance id with a new member, which inherits the old member's
+    /// current and target assignments. The old member must have left first. This is not required if either
+    /// member uses the classic protocol, in which a member cannot leave temporarily.
     pub(super) fn succeed(
         &mut self,
         group: &mut ModernGroup,
@@ -147,8 +147,8 @@ impl GroupCoordinator {
     }
 }
 
-/// Returns the assignment that a static instance keeps while it has no active member. Partitions pending
-/// revocation are released.
+/// Returns the assignment that is reserved for a static member's instance id while the member is away.
+/// Partitions pending revocation are released.
 fn kept(current: &Current, epoch: i32) -> Current {
     Current {
         epoch,

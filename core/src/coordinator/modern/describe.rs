@@ -28,7 +28,8 @@ impl ModernGroups {
         })
     }
 
-    /// Returns the most recently fetched positions of a share group in its partitions.
+    /// Returns a share group's position in each of its partitions, as last reported by the share
+    /// coordinators.
     pub(in crate::coordinator) fn positions(&self, group: &str) -> impl Iterator<Item = CommittedOffset> {
         let topics = self.groups.get(group).into_iter().flat_map(|group| group.shared.values());
         topics.flat_map(|topic| {

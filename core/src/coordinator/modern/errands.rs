@@ -1,10 +1,10 @@
-//! Requests from a group coordinator to share coordinators ("errands"): initialize, reset, delete or
-//! summarize the share-partition states of a group.
+//! Requests from a group coordinator to share coordinators (called `errands` in the code). They initialize,
+//! reset, delete or summarize the share-partition states of a group.
 //!
-//! A request is resent until it gets a reply, so all of them are idempotent. ORDER: a request is sent only
+//! A request is resent until it gets a reply, so all requests are idempotent. ORDER: a request is sent only
 //! after the group record that describes it is committed, so that a new coordinator can resume unfinished
-//! work. A partition is assigned only once its state exists. Each state has at most one change in flight; a
-//! newer change replaces the older one.
+//! work. A partition is assigned only once its share-partition state exists. Each state has at most one
+//! change in flight; a newer change replaces the older one.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +25,12 @@ use crate::coordinator::{
 
 /// Delay before a rejected request is resent. A request without a reply is resent after ten times this delay.
 const AGAIN_MS: u64 = 100;
-/// Interval at which a group with members refreshes its positions, which are used to compute lag. An empty
-/// group uses twelve times this interval.
+/// Interval at which a group with members refreshes its positions, which are used to compute lag. For an
+/// empty group, the interval is twelve times as long.
 const POSITIONS_MS: u64 = 5_000;
 
-/// A topic for which a share group has share-partition states. The first `ready_count` partitions have one.
+/// A topic for which a share group has share-partition states. The states of its first `ready_count`
+/// partitions are initialized.
 #[derive(Default)]
 pub(super) struct SharedTopic {
     pub name: Name,
@@ -38,7 +39,8 @@ pub(super) struct SharedTopic {
     pub wanted_count: usize,
     /// Whether the topic's states are being deleted.
     pub is_going: bool,
-    /// Position per partition: the start offset plus the number of finished records above it. Not persisted.
+    /// The group's position in each partition: the start offset plus the number of finished records above it.
+    /// Not persisted.
     pub positions: BTreeMap<i32, i64>,
 }
 
@@ -48,18 +50,19 @@ impl SharedTopic {
     }
 }
 
-/// The use of a share coordinator's reply.
+/// The purpose of a request, which determines how its reply is used.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose {
     /// Informs the group that a state change has completed.
     Change,
-    /// Updates the group's position for lag reporting. Not resent, because the next refresh follows soon.
+    /// Updates the group's position for lag reporting. The request is not resent, because the next refresh
+    /// follows soon.
     Position,
     /// Fills in one partition of a DescribeShareGroupOffsets response.
     Describe { call: u64, place: (usize, usize) },
 }
 
-/// The step that completes a waiting call.
+/// The step that completes a client request once the share coordinators have replied.
 pub(super) enum Then {
     /// Send this response once the group has no state changes in flight.
     Answer(ModernResponse),
@@ -72,17 +75,18 @@ pub(super) enum Then {
 struct Errand {
     message: ShareMessage,
     purpose: Purpose,
-    /// The request waits for all appends before this token. `None` until the event that created the request
-    /// has been handled.
+    /// The request is sent only after all appends before this token have completed. `None` until the event
+    /// that created the request has been handled.
     after: Option<AppendToken>,
     is_sent: bool,
 }
 
-/// A coordinator's outstanding share coordinator requests, and the calls that wait for them.
+/// A group coordinator's outstanding requests to share coordinators, and the client requests (calls) that
+/// wait for them.
 #[derive(Default)]
 pub(super) struct Errands {
-    /// The last request number. Starts at a random value, because replies to a previous coordinator may still
-    /// arrive.
+    /// The number of the most recent request. Numbering starts at a random value, because replies to a
+    /// previous coordinator's requests may still arrive.
     last_number: Option<i64>,
     open: BTreeMap<i64, Errand>,
     changes: BTreeMap<ShareKey, i64>,
@@ -121,7 +125,8 @@ impl GroupCoordinator {
         if topic.is_going || topic.wanted_count >= known.partition_count {
             return;
         }
-        // Added partitions start at offset 0, because all of their records are newer than the group.
+        // Partitions that were added to the topic later start at offset 0, because all of their records are
+        // newer than the group.
         let start = if topic.ready_count > 0 { 0 } else { -1 };
         let from = std::mem::replace(&mut topic.wanted_count, known.partition_count);
         group.changed.insert(Part::Topics);
@@ -257,7 +262,8 @@ impl GroupCoordinator {
         let ShareKey { group: id, topic_id, .. } = &answer.key;
         self.modern.errands.changes.remove(&answer.key);
         let Some(mut group) = self.modern.groups.remove(id) else { return };
-        // A higher state epoch was left by an earlier group with the same id.
+        // If the state epoch is higher than the group epoch, the state was left by an earlier group with the
+        // same id.
         if answer.state.state_epoch > group.epoch {
             group.epoch = answer.state.state_epoch;
             group.raise_epoch();
@@ -269,8 +275,8 @@ impl GroupCoordinator {
             }
             group.topics_seen = None;
         }
-        // Write only when all topics are done, because they share one record and a new coordinator can safely
-        // repeat all changes.
+        // Write the record only when the changes of all topics are done. The topics share one record, and a
+        // new coordinator can safely repeat all changes.
         if !self.modern.errands.is_changing(id, None) {
             group.changed.insert(Part::Topics);
             self.timers.schedule_by(TimerKey::Positions(id.clone()), self.clock.now_ms);
@@ -285,8 +291,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Fills in one partition of a describe response in two steps: the start offset from the share
-    /// coordinator, then the lag from the end offset reported by the partition leader.
+    /// Fills in one partition of a DescribeShareGroupOffsets response, in two steps. The share coordinator
+    /// first provides the start offset. The partition leader then provides the end offset, from which the lag
+    /// is computed.
     fn fill_row(&mut self, call: u64, place: (usize, usize), answer: &ShareMessage) {
         let Some((_, _, Then::Describe { group, missing })) = self.modern.errands.calls.get_mut(&call) else {
             return;
@@ -354,7 +361,7 @@ impl GroupCoordinator {
         }
     }
 
-    /// Fails a waiting call. Its state changes continue.
+    /// Fails a waiting client request. The state changes that the request started are not cancelled.
     pub(in crate::coordinator) fn refuse_call(&mut self, call: u64, error: ResponseError) {
         let Some((waiter, _, then)) = self.modern.errands.calls.remove(&call) else { return };
         let response = match then.into_response() {

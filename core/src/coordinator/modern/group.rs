@@ -48,7 +48,7 @@ pub(super) struct ModernGroup {
     /// Whether the current event converted this group from a classic group.
     pub replaces_classic: bool,
     has_new_epoch: bool,
-    /// The owners of each unit. Only standby tasks can have several.
+    /// The owners of each unit (partition or task). Only standby tasks can have several owners.
     owners: BTreeSet<(Unit, Name)>,
     /// Instance id → member id.
     instances: BTreeMap<Name, Name>,

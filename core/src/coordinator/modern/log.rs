@@ -1,8 +1,9 @@
-//! Persistence of modern groups. The changes from one event become one append, responses wait for that
-//! append, and a new coordinator rebuilds the groups from the last value of each key.
+//! Persistence of modern groups. The changes from one event become one append, and responses wait for that
+//! append. A new coordinator rebuilds the groups from the last value of each key.
 //!
-//! Invariant: `stored` matches the committed partition log. A long log is replaced by a copy of `stored`, so
-//! a log that ends partway through that copy still yields the same state.
+//! Invariant: `stored` matches the committed partition log. When the log grows long, a copy of `stored` is
+//! appended so that the older records can be deleted. Because of the invariant, loading yields the same state
+//! even if only part of that copy was written.
 
 use std::collections::BTreeMap;
 
@@ -99,8 +100,8 @@ impl GroupCoordinator {
 
     /// Appends the given records as one batch.
     ///
-    /// ORDER: Kafka's coordinator replays records one at a time. If one record depends on another, it must be
-    /// deleted before the other and written after it.
+    /// ORDER: Kafka's coordinator replays records one at a time. A record that depends on another record must
+    /// therefore be written after that record, and deleted before it.
     fn write(&mut self, group: &ModernGroup, mut parts: Vec<(Option<Bytes>, Part)>, classic: Option<Change>) {
         if parts.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! A member of a modern group and its assigned units of work.
+//! A member of a modern group, and the units (partitions or tasks) that are assigned to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ pub(super) struct Profile {
 /// A member's reconciliation state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// The member has the full assignment of its epoch.
+    /// The member has received its full assignment for its epoch.
     #[default]
     Stable,
     /// The member has yet to revoke some units.
@@ -78,12 +78,12 @@ pub(super) struct Member {
     pub profile: Profile,
     pub target: Units,
     pub current: Current,
-    /// Topics that match the member's regular expression but that it is not authorized to describe.
+    /// Topics that match the member's regular expression, but that the member is not authorized to describe.
     pub hidden: BTreeSet<Name>,
     /// Time at which the member is removed unless it sends a heartbeat.
     pub session_ends_ms: u64,
-    /// Time at which the member is removed unless it completes the requested step: revoke units, join or
-    /// sync.
+    /// Time at which the member is removed unless it completes the requested step: revoking units, or sending
+    /// JoinGroup or SyncGroup.
     pub step_ends_ms: Option<u64>,
     /// Time at which the member's timer fires. A heartbeat only extends the session; the timer is rescheduled
     /// when it fires.
@@ -91,7 +91,7 @@ pub(super) struct Member {
 }
 
 impl Current {
-    /// Returns the units that no other member may be assigned.
+    /// Returns the units that this member owns, which must not be assigned to any other member.
     pub fn owned(&self) -> impl Iterator<Item = &Unit> {
         self.assigned.keys().chain(self.revoking.keys())
     }

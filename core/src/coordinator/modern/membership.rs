@@ -12,14 +12,14 @@ use crate::coordinator::timers::TimerKey;
 use crate::coordinator::{GroupCoordinator, Name};
 
 /// Factor by which the heartbeat interval is shortened while a group is rebalancing. A member learns of
-/// changes only through heartbeats, and moving a partition takes one heartbeat from both the old and the new
-/// owner.
+/// changes only through heartbeats, and moving a partition takes a heartbeat from the old owner and another
+/// from the new owner.
 const HURRY: u64 = 10;
 /// Maximum number of heartbeats per second from a whole group at the shortened interval.
 const HURRIED_PER_SECOND_MAX: u64 = 2_000;
 const HURRIED_INTERVAL_MS_MIN: u64 = 100;
-/// Granularity to which member timers are rounded down, so that many are checked in one shard step. Nearly
-/// all sessions have been renewed by the time they are checked.
+/// Granularity to which member timers are rounded down, so that many timers fire in the same shard step.
+/// Nearly all sessions have been renewed by the time their timer fires.
 const LOOK_TOGETHER_MS: u64 = 100;
 
 impl GroupCoordinator {

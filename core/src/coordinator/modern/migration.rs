@@ -1,5 +1,5 @@
-//! Conversion between group kinds. Empty groups can be converted, and so can consumer groups with active
-//! members. Offsets are preserved.
+//! Conversion between classic and modern groups. Empty groups can be converted, and so can groups of
+//! consumers that still have members. Committed offsets are preserved.
 //!
 //! Invariant: the records that delete the old group and create the new one are written as one batch, and
 //! every member keeps its assignment.
@@ -72,8 +72,8 @@ impl GroupCoordinator {
             group.insert(id, Member { profile, target, current, ..Member::default() });
             claims.push((id, claimed));
         }
-        // A cooperative member keeps consuming during a rebalance, so a partition that it reported as owned
-        // is released only when it rejoins without that partition.
+        // A member that uses cooperative rebalancing keeps consuming during a rebalance. A partition that it
+        // reported as owned is therefore released only when the member rejoins without that partition.
         for (id, claimed) in claims.into_iter().filter(|_| !is_planted(Bug::ClaimsForgotten)) {
             let mut current = group.members[id].current.clone();
             current.assigned.extend(
@@ -145,8 +145,8 @@ impl GroupCoordinator {
         }
         (classic.protocol_type, classic.protocol) = (Some(CONSUMER_PROTOCOL_TYPE.into()), classic.vote());
         (classic.state, classic.is_committed) = (State::Stable, true);
-        // Store no leader, so that another coordinator that loads this record knows that a rebalance is still
-        // due.
+        // Store the group without a leader. If another coordinator loads this record, the missing leader
+        // shows that a rebalance is still due.
         let value = GroupValue { leader: None, ..classic.to_record(&classic.assignments()) };
         self.erase(group, Some(Change::Group { group: classic.id.clone(), value: Some(value) }));
         self.prepare_rebalance(&mut classic);

@@ -3,23 +3,25 @@
 //! belongs to at most one group.
 //!
 //! All three kinds share one state machine. A change of members or topics increments the *group epoch*, and a
-//! *target assignment* is computed for that epoch. Each member converges on its part of the target through
-//! its own heartbeats and then has that epoch.
+//! *target assignment* is computed for that epoch. Each member moves towards its part of the target
+//! assignment, one step per heartbeat, and its member epoch then advances to the epoch of the target.
+//! Partitions and streams tasks are both called *units* in this module.
 //!
 //! # Files, in reading order
 //! 1. `settings`, `member`, `group`: the state. `reconcile`: one member's next step. `target`, `assignors/`:
 //!    the target assignment.
 //! 2. `membership`: heartbeat handling. `renewal`: the fast path for heartbeats in a stable group. `records`,
 //!    `log`: persistence.
-//! 3. `consumer`, `patterns`, `classic`, `migration`; `streams`, `topology`; `share`, `errands`: the three
-//!    kinds.
+//! 3. `consumer`, `patterns`, `classic`, `migration`: consumer groups. `streams`, `topology`: streams groups.
+//!    `share`, `errands`: share groups.
 //! 4. `commits`, `describe`: offsets and admin requests.
 //!
 //! # Invariants
 //! - A partition or active task has at most one owner. It is reassigned only after its owner has confirmed
 //!   the revocation or has left the group. Members of share groups own nothing.
-//! - All changes from one event are written as one batch. The in-memory state runs ahead of the partition
-//!   log, so a response is sent only after all earlier changes are committed (core/docs/safety.md, rule 31).
+//! - All changes from one event are written as one batch. The in-memory state is updated before that batch is
+//!   committed, so a response is sent only after all earlier changes are committed (core/docs/safety.md, rule
+//!   31).
 
 pub mod assignors;
 mod classic;
@@ -72,8 +74,8 @@ pub(super) struct ModernGroups {
     stored: BTreeMap<Bytes, Bytes>,
     /// The most recent append for any modern group.
     last_append: Option<AppendToken>,
-    /// Incremented on each metadata change. A group rechecks its topics when it has not seen the current
-    /// version.
+    /// A counter that is incremented on each change of the cluster metadata. A group rechecks its topics if
+    /// it last checked them at an older version.
     pub(super) topics_version: u64,
     errands: Errands,
     /// The last group checked by the expiry scan in progress.
@@ -140,7 +142,8 @@ impl GroupCoordinator {
         self.reply_when_committed(waiter, GroupResponse::Modern(response));
     }
 
-    /// Returns the group that a request refers to. The request handler sends one group per request.
+    /// Returns the group that a request refers to. The request handler has already split multi-group
+    /// requests, so there is only one.
     fn sole(&self, kind: Kind, request: &ModernRequest) -> Result<&ModernGroup, Fault> {
         let id = request.groups().pop().filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidGroupId)?;
         let group = self.modern.groups.get(&id).filter(|group| group.kind == kind);
@@ -162,7 +165,7 @@ fn require(is_well: bool, why: &str) -> Result<(), Fault> {
     if is_well { Ok(()) } else { Err(Fault::new(ErrorCode::InvalidRequest, why)) }
 }
 
-/// Rejects member metadata that is larger than Kafka's coordinator would store.
+/// Rejects member metadata that is too large for Kafka's coordinator to store.
 fn require_small(said: Option<&impl Wire>) -> Result<(), Fault> {
     let fits = said.is_none_or(|said| said.to_versioned(0).is_ok_and(|bytes| bytes.len() <= 1 << 20));
     require(fits, "A member's subscription, topology and client tags must not exceed 1 MiB each.")

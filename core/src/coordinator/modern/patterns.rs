@@ -1,8 +1,8 @@
 //! Subscriptions by regular expression. Expressions use RE2 syntax and must match the whole topic name.
 //!
-//! The group stores the topics that each expression matches. Each member stores which of those topics are
-//! hidden from it, based on its permissions at its latest heartbeat. Invariant: a member is never sent a
-//! partition of a topic that is hidden from it.
+//! The group stores the topics that each expression matches. A matching topic is *hidden* from a member if
+//! the member was not authorized to describe it at its latest heartbeat. Invariant: a member is never sent a
+//! partition of a hidden topic.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use super::re2;
 use super::records::Part;
 use crate::coordinator::{GroupCoordinator, Name};
 
-/// Limits the time and memory used to compile an expression, which happens on the shard. A few hundred topic
-/// names as alternatives fit.
+/// Maximum size of a compiled expression. It limits the time and memory used for compiling, which happens on
+/// the shard. An expression with a few hundred topic names as alternatives stays within the limit.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
 /// Maximum delay before an expression is re-evaluated after a metadata change. The delay is one millisecond
 /// per topic in the cluster.
@@ -62,8 +62,8 @@ impl GroupCoordinator {
         let unseen = sight.into_iter().flat_map(|sight| matched.iter().filter(|name| !sight.sees(name)));
         let hidden: BTreeSet<Name> = unseen.cloned().collect();
         let Some(member) = group.members.get_mut(id).filter(|member| member.hidden != hidden) else { return };
-        // Hidden topics are not persisted. A new coordinator recomputes them, which by itself must not change
-        // the epoch.
+        // Hidden topics are not persisted, so a new coordinator recomputes them. That alone must not change
+        // the group epoch.
         let units = member.target.iter().chain(member.current.assigned.keys());
         let mut has = units.filter_map(|(source, _)| self.topics.topic_by_id(source.topic()?));
         let matters = !member.hidden.is_subset(&hidden) || has.any(|topic| hidden.contains(&topic.name));

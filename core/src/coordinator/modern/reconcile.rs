@@ -1,9 +1,9 @@
 //! Computes one member's next reconciliation step towards its target assignment. Pure.
 //!
-//! A member that owns units outside its target stays at its epoch, in state `Unrevoked`, until it confirms
-//! that it has revoked them. It then moves to the target epoch and is assigned every target unit that is
-//! free. Its state is `Stable` if that is the whole target, and otherwise `Unreleased` until the remaining
-//! units are free.
+//! A member that owns units (partitions or tasks) outside its target stays at its epoch, in state
+//! `Unrevoked`, until it confirms that it has revoked them. It then moves to the target epoch and is assigned
+//! every target unit that no other member owns. If the member now has its whole target, its state is
+//! `Stable`. Otherwise its state is `Unreleased` until the other members have released the remaining units.
 //!
 //! ```text
 //! Unrevoked (same epoch) ─▶ Unreleased (target epoch) ─▶ Stable (target epoch)
@@ -69,8 +69,9 @@ impl ModernGroup {
         member.target.iter().filter(|(source, _)| source.topic().is_none_or(|id| ids.contains(id))).collect()
     }
 
-    /// Whether another member prevents this member from being assigned a unit. Members in the same process
-    /// share one state directory per task, so only one of them may hold the task in any role.
+    /// Whether another member prevents this member from being assigned a unit. In a streams group, members in
+    /// the same process share one state directory per task, so only one of them may hold the task, whether as
+    /// active or as standby.
     pub fn is_taken(&self, id: &Name, unit: &Unit) -> bool {
         if is_planted(Bug::AssignedWhileOwned) {
             return false;

@@ -1,8 +1,9 @@
-//! The fast path for steady-state heartbeats, which are the vast majority: the member reports nothing new and
-//! its group has not changed.
+//! The fast path for steady-state heartbeats, in which the member reports nothing new and its group has not
+//! changed. The vast majority of heartbeats are of this kind.
 //!
-//! Invariant: such a heartbeat extends one session and changes nothing else. It produces no record, no action
-//! and no earlier timer, so it needs no shard step. Its response is identical to that of the regular path.
+//! Invariant: such a heartbeat extends one session and changes nothing else. It produces no record and no
+//! action, and does not move any timer earlier, so it needs no shard step. Its response is identical to the
+//! one that the regular path would send.
 
 use std::sync::Arc;
 

@@ -42,7 +42,7 @@ impl Kind {
 /// The settings of a group, for all kinds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// By kind, in the order of [`Kind::ALL`].
+    /// The limits for each kind of group, in the order of [`Kind::ALL`].
     pub limits: [Limits; 3],
     /// `group.consumer.assignors`; the first is the default.
     pub assignors: Vec<Assignor>,
@@ -83,7 +83,7 @@ pub struct ShareSettings {
     pub locks_max: i64,
     /// `share.auto.offset.reset`
     pub start_at: StartAt,
-    /// `share.isolation.level` is `read_committed`.
+    /// Whether `share.isolation.level` is `read_committed`.
     pub reads_committed: bool,
     /// `share.renew.acknowledge.enable`
     pub may_renew: bool,

@@ -50,8 +50,8 @@ impl GroupCoordinator {
         })
     }
 
-    /// Handles DescribeShareGroupOffsets for one group. Partitions without a state are reported as −1,
-    /// without an error.
+    /// Handles DescribeShareGroupOffsets for one group. A partition without a share-partition state gets
+    /// start offset −1 and no error.
     pub(super) fn describe_starts(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
         let asked = request.groups.first().cloned().unwrap_or_default();
         let shared = self.modern.groups.get(&asked.group_id).map(|group| &group.shared);
@@ -145,7 +145,7 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// DeleteShareGroupOffsets.
+    /// Handles DeleteShareGroupOffsets.
     pub(super) fn delete_starts(
         &mut self,
         waiter: Waiter,
@@ -171,8 +171,8 @@ impl GroupCoordinator {
         Ok(())
     }
 
-    /// Handles DeleteGroups for an empty share group that has share-partition states, which must be deleted
-    /// first. Returns whether that case applies.
+    /// If a DeleteGroups request is for an empty share group that still has share-partition states, starts
+    /// deleting those states and returns true. The group itself is deleted afterwards.
     pub(in crate::coordinator) fn deletes_states_first(
         &mut self,
         waiter: Waiter,
@@ -194,8 +194,8 @@ impl GroupCoordinator {
         begun.is_ok()
     }
 
-    /// Runs `work` on an empty share group in a new epoch, so that share coordinators can distinguish its
-    /// requests from older ones.
+    /// Increments the epoch of an empty share group and runs `work` on the group. The new epoch lets share
+    /// coordinators distinguish the resulting requests from older ones.
     fn in_empty_group<T>(
         &mut self,
         id: &Name,

@@ -1,5 +1,5 @@
-//! StreamsGroupHeartbeat: the threads of a Kafka Streams application, its topology, and the statuses reported
-//! to the threads.
+//! StreamsGroupHeartbeat. The members of a streams group are the threads of a Kafka Streams application. This
+//! module handles their heartbeats, the application's topology, and the statuses in the responses.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(super) struct Application {
     /// `streams.num.standby.replicas` at the group epoch.
     pub standby_count: usize,
     pub layout: Layout,
-    /// Incremented whenever the tasks of a member with an endpoint change.
+    /// A counter that is incremented whenever the tasks of a member change, if that member has an endpoint.
     endpoint_epoch: i32,
     /// The member that requested an application shutdown.
     stopped_by: Option<Name>,
@@ -48,8 +48,8 @@ impl Application {
         self.subtopologies().binary_search_by_key(&subtopology, |part| &part.id).ok()
     }
 
-    /// Rebuilds derived state after loading. The endpoint epoch is not persisted, so it is derived from the
-    /// clock to differ from any value that members still hold.
+    /// Rebuilds derived state after loading. The endpoint epoch is not persisted. Its new value is taken from
+    /// the clock, so that it differs from any value that members still hold.
     pub fn resume(&mut self, topics: &dyn Topics, wall_ms: i64) {
         self.layout = Layout::new(self.subtopologies(), topics);
         self.endpoint_epoch = (wall_ms % (1 << 30)) as i32;
@@ -64,7 +64,7 @@ impl Application {
         self.endpoint_epoch = self.endpoint_epoch.wrapping_add(i32::from(member.profile.endpoint.is_some()));
     }
 
-    /// The partitions that tasks read.
+    /// Returns the partitions that the given tasks read.
     fn partitions_of(&self, tasks: &TaskIds, topics: &dyn Topics) -> Vec<Partitions<Name>> {
         let mut rows = Vec::new();
         for row in tasks {
@@ -93,8 +93,8 @@ impl ModernGroup {
         }
     }
 
-    /// Rejects a topology that differs from the group's (unless it is older), and tasks that are not part of
-    /// the group's topology.
+    /// Rejects a topology that differs from the group's topology, unless its epoch is older. Also rejects
+    /// reported tasks that are not part of the group's topology.
     fn check_fit(&self, topology: Option<&Topology>, owned: Option<&Units>, id: &Name) -> Result<(), Fault> {
         let application = &self.application;
         if let (Some(ours), Some(theirs)) = (&application.topology, topology) {
@@ -140,8 +140,8 @@ impl ModernGroup {
         all
     }
 
-    /// Returns one entry per application instance, merging its threads, because the Java client keeps only
-    /// the last entry for an endpoint.
+    /// Returns one entry per application instance, with the partitions of all its threads. The threads are
+    /// merged because the Java client keeps only the last entry for an endpoint.
     fn endpoints(&self, topics: &dyn Topics) -> Vec<EndpointPartitions> {
         let mut instances: BTreeMap<_, Units> = BTreeMap::new();
         for member in self.members.values() {
@@ -248,7 +248,8 @@ impl GroupCoordinator {
             heartbeat_interval_ms: match application.layout.obstacle.as_ref().map(|status| status.code) {
                 None => self.heartbeat_interval_ms(group, id),
                 Some(Status::MISSING_INTERNAL_TOPICS) => usual_ms.min(MAKING_INTERVAL_MS),
-                // Clients wait two heartbeat intervals for missing source topics.
+                // Do not shorten the interval: clients wait only two heartbeat intervals for missing source
+                // topics to appear.
                 Some(_) => usual_ms,
             },
             status: Some(group.statuses(member)),

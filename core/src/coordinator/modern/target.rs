@@ -39,8 +39,8 @@ impl ModernGroup {
         }
     }
 
-    /// Computes the target assignment for the current epoch, unless the previous one is too recent. The delay
-    /// lets members that join together share one computation.
+    /// Computes the target assignment for the current epoch, unless the previous assignment was computed too
+    /// recently. Because of this delay, one computation covers members that join at about the same time.
     pub fn assign_if_due(&mut self, topics: &dyn Topics, clock: Clock) {
         if self.target_epoch >= self.epoch || clock.now_ms < self.next_target_ms {
             return;
@@ -57,7 +57,8 @@ impl ModernGroup {
         self.changed.insert(Part::TargetEpoch);
     }
 
-    /// Returns the assignor that most members request, or the first one in the broker config by default.
+    /// Returns the assignor that most members request. If no member requests one, returns the first assignor
+    /// in the broker config.
     pub fn assignor(&self) -> Assignor {
         if self.kind == Kind::Share {
             return Assignor::Simple;

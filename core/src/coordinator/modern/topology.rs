@@ -8,7 +8,8 @@ use chronik_net::codec::{ErrorCode, Fault, sentence};
 
 use crate::coordinator::{Name, Topics};
 
-/// Size limits for a topology, which must be resolved and assigned within one shard step.
+/// Size limits for a topology. They exist because a topology must be resolved and assigned within one shard
+/// step.
 const SUBTOPOLOGIES_MAX: usize = 1_000;
 const TOPICS_MAX: usize = 10_000;
 const TASKS_MAX: usize = 100_000;
@@ -152,8 +153,8 @@ fn count_repartitions(parts: &[Subtopology], counts: &mut Counts) {
             readers.entry(&topic.name).or_default().push(part);
         }
     }
-    // Start with the writers that have the most tasks and follow each downstream, so that every topic gets
-    // its count only once.
+    // Start with the writing subtopologies that have the most tasks, and follow the data flow downstream from
+    // each. This way, the partition count of each topic is set only once.
     let mut writers: Vec<(usize, &Subtopology)> =
         parts.iter().filter_map(|part| Some((widest(part, counts)?, part))).collect();
     writers.sort_by_key(|(count, _)| *count);
@@ -171,8 +172,8 @@ fn count_repartitions(parts: &[Subtopology], counts: &mut Counts) {
     }
 }
 
-/// Gives copartitioned topics the same partition count: that of the topics with a fixed count, or else the
-/// largest.
+/// Gives copartitioned topics the same partition count. If some of the topics have a fixed count, that count
+/// is used. Otherwise the largest count is used.
 fn copartition(part: &Subtopology, group: &Copartition, counts: &mut Counts) -> Result<(), Status> {
     let topics = members(part, group).unwrap_or_default();
     let count = |name: &Name| counts.get(name).copied().unwrap_or(0);
@@ -190,8 +191,8 @@ fn copartition(part: &Subtopology, group: &Copartition, counts: &mut Counts) -> 
     Ok(())
 }
 
-/// Returns the topics of a copartition group, each with whether its partition count is fixed. Returns `None`
-/// if an index is out of range.
+/// Returns the topics of a copartition group, each with a flag that is true if its partition count is fixed.
+/// Returns `None` if an index is out of range.
 fn members<'a>(part: &'a Subtopology, group: &Copartition) -> Option<Vec<(&'a Name, bool)>> {
     let place = |index: &i16| usize::try_from(*index).ok();
     let sources = group.sources.iter().map(|index| Some((part.sources.get(place(index)?)?, true)));

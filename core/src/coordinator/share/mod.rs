@@ -1,5 +1,5 @@
-//! The delivery state of share groups (KIP-932): which records are finished, and how often the others have
-//! been delivered.
+//! The delivery state of share groups (KIP-932): which records are finished (acknowledged or archived), and
+//! how often each other record has been delivered.
 //!
 //! ```text
 //! group coordinator ──Ensure, Reset, Delete, Summary──▶ share coordinator: `service`, on `__share_group_state`
@@ -143,7 +143,7 @@ impl ShareMessage {
         ErrorCode::from_wire(self.error)
     }
 
-    /// Whether the reply is final, so that a retry would get the same result.
+    /// Whether the reply is final, meaning that a retry would get the same result.
     #[must_use]
     pub fn is_final(&self) -> bool {
         use ErrorCode::{FencedLeaderEpoch, FencedStateEpoch, None, UnknownTopicOrPartition};

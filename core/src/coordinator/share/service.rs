@@ -1,9 +1,10 @@
 //! The share coordinator of one partition of `__share_group_state`. A pure state machine, hosted like the
 //! other coordinators.
 //!
-//! All changes from one shard step are written as one append. Invariants: a reply is sent only after all
-//! earlier changes are committed. Every reply that the requester acts on has its own record, even if nothing
-//! changed, because only a commit proves that this node is still the coordinator.
+//! All changes from one shard step are written as one append. Invariants:
+//! - A reply is sent only after all earlier changes are committed.
+//! - Every successful request except `Summary` writes a record, even if nothing changed. The requester acts
+//!   on the reply, and only a commit proves that this node is still the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Tests of a window over a partition log with batches of 500 records, and of the coordinator that stores it.
+//! Tests of `Window` and of the share coordinator that stores its state. The simulated partition log has
+//! batches of 500 records.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ fn window() -> Window {
     Window::new(Settings::default().share, 0, &[])
 }
 
-/// Acquires up to `left` records below `end` for a member and returns the ranges.
+/// Acquires up to `left` records below offset `end` for a member. Returns the acquired ranges as (first
+/// offset, last offset, delivery count).
 fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, bool)) -> Vec<(i64, i64, i16)> {
     let holder = &Holder { member: member.into(), session: 1 };
     let mut taking =
@@ -139,12 +141,12 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
         coordinator.handle(CallId(1), &ShareMessage { operation, key, state, ..Default::default() }, 0);
         if told.is_ok() {
             let [Action::Append { token, records, .. }] = &coordinator.take_actions()[..] else {
-                panic!("a success waits for a record")
+                panic!("a successful request must append a record before it gets a reply")
             };
             log.extend_from_slice(records);
             coordinator.appended(*token, true);
         }
-        let [Action::Reply { response, .. }] = &coordinator.take_actions()[..] else { panic!("no answer") };
+        let [Action::Reply { response, .. }] = &coordinator.take_actions()[..] else { panic!("expected exactly one reply") };
         assert_eq!(
             (response.error == 0).then_some(response.state.start_offset).ok_or(response.code()),
             told,

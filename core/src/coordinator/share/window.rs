@@ -7,8 +7,8 @@
 //!     └─release, lock or session ends┘ (Archived instead, at the delivery limit)
 //! ```
 //! The window is a list of runs, which are ranges of offsets in the same state. Acquired records are
-//! persisted as available, with the delivery already counted, so that no record exceeds the delivery limit
-//! even if the leader changes.
+//! persisted as available, but with their delivery count already incremented. As a result, no record exceeds
+//! the delivery limit even if the leader changes.
 //!
 //! Invariant: the runs are contiguous from the start offset, and the first run is unfinished.
 
@@ -20,7 +20,7 @@ use super::{ShareState, StoredRun};
 use crate::coordinator::Name;
 use crate::coordinator::modern::ShareSettings;
 
-/// Number of records by which a batch that is acquired whole may exceed the record lock limit.
+/// Number of records by which a fetch may exceed the record lock limit in order to acquire a whole batch.
 const OVERHANG_MAX: i64 = 10_000;
 
 /// Kafka's acknowledgement types. 0 (gap) and 3 (reject) archive the record.
@@ -32,7 +32,7 @@ pub const RENEW: i8 = 4;
 /// The holder of acquired records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// The member id, qualified by its user.
+    /// The member id, combined with the user that the member authenticated as.
     pub member: Name,
     /// The member's share session. Later sessions have higher numbers.
     pub session: u64,
@@ -66,7 +66,8 @@ pub struct Taking<'a> {
     pub left: i64,
     /// Whether `left` is a strict limit. Otherwise the fetch acquires up to the end of a batch.
     pub is_exact: bool,
-    /// Number of records after which a range in the response ends at the next batch boundary.
+    /// Target number of records per range in the response. A range that has reached this size ends at the
+    /// next batch boundary.
     pub range_records: i64,
     /// The ranges acquired so far.
     pub acquired: Vec<Acquired>,
@@ -202,9 +203,9 @@ impl Window {
             let room = if is_new { self.settings.locks_max - (run.first - self.start) } else { length };
             return length.min(if taking.is_exact { room.min(taking.left) } else { room + OVERHANG_MAX });
         }
-        // One of these records may be causing members to fail. Deliver them separately from other records, in
-        // smaller groups on each attempt and singly on the last, so that the neighbouring records are not
-        // archived with the bad one.
+        // One of these records may be causing members to fail. Deliver them separately from other records.
+        // Deliver fewer at a time on each attempt, and one at a time on the last attempt, so that the
+        // neighbouring records are not archived together with the bad one.
         let wanted = std::mem::take(&mut taking.left);
         match taking.acquired.is_empty() {
             false => 0,
@@ -213,8 +214,8 @@ impl Window {
         }
     }
 
-    /// Archives a range in which the partition log has no records for the group: deleted, compacted or
-    /// aborted records, or markers.
+    /// Archives an offset range that has nothing to deliver, because it contains only transaction markers or
+    /// deleted, compacted or aborted records.
     pub fn skip(&mut self, first: i64, end: i64) {
         if self.available_from(first).is_some_and(|run| run.first < end) {
             self.change(first, end, |run| {
@@ -300,7 +301,7 @@ impl Window {
         self.tidy();
     }
 
-    /// Releases records that never reached the member they were acquired for, and undoes their delivery
+    /// Releases records that were acquired for a member but never reached it, and decrements their delivery
     /// count.
     pub fn take_back(&mut self, from: &Holder, ranges: &[Acquired]) {
         for range in ranges {

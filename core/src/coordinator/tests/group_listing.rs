@@ -18,7 +18,7 @@ pub(super) fn listed_as<T>(
         .with_types_filter(types.iter().map(|name| text(name)).collect());
     match bench.ask(5, RequestKind::ListGroups(request)) {
         GroupResponse::ListGroups(response) => response.groups.iter().map(row).collect(),
-        other => panic!("not a ListGroups answer: {other:?}"),
+        other => panic!("not a ListGroups response: {other:?}"),
     }
 }
 
@@ -33,7 +33,7 @@ pub(super) fn described(bench: &mut Bench, version: i16, group: &str) -> Describ
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text(group))]);
     match bench.ask(version, RequestKind::DescribeGroups(request)) {
         GroupResponse::DescribeGroups(mut response) => response.groups.remove(0),
-        other => panic!("not a DescribeGroups answer: {other:?}"),
+        other => panic!("not a DescribeGroups response: {other:?}"),
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) fn delete_codes(response: Option<GroupResponse>) -> Vec<i16> {
         Some(GroupResponse::DeleteGroups(response)) => {
             response.results.iter().map(|result| result.error_code).collect()
         }
-        other => panic!("not a DeleteGroups answer: {other:?}"),
+        other => panic!("not a DeleteGroups response: {other:?}"),
     }
 }
 
@@ -92,7 +92,7 @@ fn a_group_requested_twice_is_described_once() {
     let mut bench = Bench::new();
     let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text("g")); 3]);
     let GroupResponse::DescribeGroups(response) = bench.ask(5, RequestKind::DescribeGroups(request)) else {
-        panic!("not a DescribeGroups answer")
+        panic!("not a DescribeGroups response")
     };
     assert_eq!(response.groups.len(), 1);
 }
@@ -135,7 +135,7 @@ fn a_group_rejects_writes_until_its_deletion_is_committed() {
     bench.is_stalled = true;
     let call = bench.send(2, delete_request(&["g"]));
     assert!(bench.answer(call).is_none());
-    assert_eq!(bench.fetched("g"), 1, "its offsets can still be read");
+    assert_eq!(bench.fetched("g"), 1, "the group's offsets can still be read");
     assert_eq!(joined(Some(bench.ask(9, join_request("g", "")))).error_code, 15);
     assert_eq!(commit_code(Some(bench.ask(9, commit_request("g", 2)))), 15);
     assert_eq!(delete_codes(Some(bench.ask(2, delete_request(&["g"])))), [69]);
@@ -153,7 +153,8 @@ fn a_deletion_that_fails_leaves_the_group() {
     bench.fail_one(AppendError::NotEnoughReplicas);
     assert_eq!(delete_codes(bench.answer(call)), [15]);
     assert_eq!((bench.fetched("g"), bench.state_of("g")), (1, "Empty"));
-    // A timeout does not decide the deletion. The group stays dead until the result of the append is known.
+    // After a timeout, the outcome of the deletion is still open. The group stays `Dead` until the result of
+    // the append is known.
     let call = bench.send(2, delete_request(&["g"]));
     bench.advance(5_000);
     assert_eq!(delete_codes(bench.answer(call)), [15]);

@@ -22,7 +22,7 @@ fn versions_below_4_join_at_once() {
     for version in 0..4 {
         let mut bench = Bench::new();
         let call = bench.send(version, join_request("g", ""));
-        assert!(bench.answer(call).is_none(), "the initial delay runs");
+        assert!(bench.answer(call).is_none(), "the response must wait for the initial rebalance delay");
         bench.advance(3_000);
         let response = joined(bench.answer(call));
         assert_eq!((response.error_code, response.generation_id), (0, 1), "version {version}");
@@ -83,7 +83,7 @@ fn new_members_extend_the_initial_delay_up_to_the_rebalance_timeout() {
     assert_eq!(joined(bench.answer(first)).generation_id, 1);
     assert_eq!(joined(bench.answer(second)).generation_id, 1);
 
-    // With a steady stream of members the delay ends with the rebalance timeout of 60 s.
+    // If new members keep arriving, the delay ends when the rebalance timeout of 60 s expires.
     let mut bench = Bench::new();
     let (first, _) = bench.join("g", "");
     for _ in 0..29 {
@@ -131,10 +131,10 @@ fn only_the_leader_sees_the_members_and_followers_wait_for_its_assignment() {
     bench.is_stalled = true;
     let assigned: [(&str, &[u8]); 1] = [(&followers[0], b"p0")];
     let leader = bench.send(5, sync_request("g", &leaders[0], 1, &assigned));
-    assert!(bench.answer(leader).is_none(), "not before the assignment is committed");
+    assert!(bench.answer(leader).is_none(), "the response must wait until the assignment is committed");
     bench.commit_all();
     assert_eq!(&synced(bench.answer(follower)).assignment[..], b"p0");
-    assert_eq!(&synced(bench.answer(leader)).assignment[..], b"", "the leader gave itself nothing");
+    assert_eq!(&synced(bench.answer(leader)).assignment[..], b"", "the leader assigned nothing to itself");
     assert_eq!(bench.state_of("g"), "Stable");
     // A late or repeated SyncGroup gets an immediate response.
     for _ in 0..2 {
@@ -222,7 +222,7 @@ fn heartbeats_and_commits_extend_a_session_until_it_expires() {
     assert_eq!(bench.state_of("g"), "Stable");
     bench.heartbeat("g", &members[0], 1);
     bench.advance(2_000);
-    assert_eq!(bench.state_of("g"), "PreparingRebalance", "the second was silent for 10 s");
+    assert_eq!(bench.state_of("g"), "PreparingRebalance", "the second member sent nothing for 10 s, so its session expired");
     let (call, _) = bench.join("g", &members[0]);
     assert_eq!(joined(bench.answer(call)).members.len(), 1);
 }
@@ -236,7 +236,7 @@ fn a_member_that_waits_for_others_does_not_expire() {
         bench.advance(5_000);
         bench.heartbeat("g", &members[1], 1);
     }
-    assert!(bench.answer(waiting).is_none(), "50 s with a session timeout of 10 s");
+    assert!(bench.answer(waiting).is_none(), "the member must still be waiting after 50 s, although its session timeout is 10 s");
     bench.join("g", &members[1]);
     assert_eq!(joined(bench.answer(waiting)).error_code, 0);
 }
@@ -295,7 +295,7 @@ fn a_rebalance_during_the_sync_phase_makes_waiting_members_rejoin() {
     assert_eq!(synced(bench.answer(waiting)).error_code, 27);
     assert_eq!(synced(bench.answer(persisting)).error_code, 27);
     bench.commit_all();
-    assert_eq!(bench.state_of("g"), "PreparingRebalance", "the assignment of generation 1 comes too late");
+    assert_eq!(bench.state_of("g"), "PreparingRebalance", "the late assignment of generation 1 must be ignored");
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn group_max_size_is_enforced() {
     let members = bench.stable_group("g", 2);
     let third = joined(Some(bench.ask(3, join_request("g", ""))));
     assert_eq!((third.error_code, third.member_id.as_str()), (81, ""));
-    assert_eq!(bench.heartbeat("g", &members[0], 1), 0, "the members are not disturbed");
+    assert_eq!(bench.heartbeat("g", &members[0], 1), 0, "the existing members are not affected");
     // During the join phase, only members that have joined count.
     bench.join("g", &members[0]);
     let newcomer = bench.send(3, join_request("g", ""));

@@ -140,7 +140,7 @@ impl Bench {
     /// Sends a request that must get an immediate response.
     pub(super) fn ask(&mut self, version: i16, kind: RequestKind) -> GroupResponse {
         let call = self.send(version, kind);
-        self.answer(call).expect("answered at once")
+        self.answer(call).expect("the request must get an immediate response")
     }
 
     pub(super) fn answer(&mut self, call: CallId) -> Option<GroupResponse> {
@@ -163,7 +163,7 @@ impl Bench {
                         self.replies.insert(call, response);
                     }
                     Action::Share(message) => self.errands.push(message),
-                    Action::Mark(order) => panic!("a group writes no markers: {order:?}"),
+                    Action::Mark(order) => panic!("a group coordinator must not request markers: {order:?}"),
                     Action::Append { token, records, producer: _ } => {
                         assert!(!records.is_empty());
                         self.in_flight.push_back((token, records));
@@ -225,7 +225,8 @@ impl Bench {
         self.drain();
     }
 
-    /// Sends a JoinGroup, including the second request that KIP-394 requires, and leaves it pending.
+    /// Sends a JoinGroup and leaves it pending. For a new member, this takes two requests, because the first
+    /// only obtains a member id (KIP-394).
     pub(super) fn join(&mut self, group: &str, member_id: &str) -> (CallId, String) {
         let mut member_id = member_id.to_owned();
         let call = self.send(9, join_request(group, &member_id));
@@ -311,7 +312,7 @@ pub(super) fn coordinator(config: &GroupConfig, first_id: u128) -> GroupCoordina
 
 pub(super) fn load(coordinator: &mut GroupCoordinator, log: &[Record]) {
     for record in log {
-        coordinator.load(None, &record.key, record.value.as_deref()).expect("what was written can be read");
+        coordinator.load(None, &record.key, record.value.as_deref()).expect("the coordinator must be able to load its own records");
     }
 }
 
@@ -401,7 +402,7 @@ pub(super) fn commit_body(group: &str, offset: i64) -> OffsetCommitRequest {
         .with_topics(vec![topic])
 }
 
-/// A commit without membership, to partition 0 of topic `t`.
+/// Returns a commit by a non-member, for partition 0 of topic `t`.
 pub(super) fn commit_request(group: &str, offset: i64) -> RequestKind {
     RequestKind::OffsetCommit(commit_body(group, offset))
 }
@@ -449,21 +450,21 @@ pub(super) fn fetch_request(group: &str, partitions: &[(&str, i32)], require_sta
 pub(super) fn joined(response: Option<GroupResponse>) -> JoinGroupResponse {
     match response {
         Some(GroupResponse::JoinGroup(response)) => response,
-        other => panic!("not a JoinGroup answer: {other:?}"),
+        other => panic!("not a JoinGroup response: {other:?}"),
     }
 }
 
 pub(super) fn synced(response: Option<GroupResponse>) -> SyncGroupResponse {
     match response {
         Some(GroupResponse::SyncGroup(response)) => response,
-        other => panic!("not a SyncGroup answer: {other:?}"),
+        other => panic!("not a SyncGroup response: {other:?}"),
     }
 }
 
 pub(super) fn left(response: Option<GroupResponse>) -> LeaveGroupResponse {
     match response {
         Some(GroupResponse::LeaveGroup(response)) => response,
-        other => panic!("not a LeaveGroup answer: {other:?}"),
+        other => panic!("not a LeaveGroup response: {other:?}"),
     }
 }
 
@@ -471,6 +472,6 @@ pub(super) fn left(response: Option<GroupResponse>) -> LeaveGroupResponse {
 pub(super) fn commit_code(response: Option<GroupResponse>) -> i16 {
     match response {
         Some(GroupResponse::OffsetCommit(response)) => response.topics[0].partitions[0].error_code,
-        other => panic!("not an OffsetCommit answer: {other:?}"),
+        other => panic!("not an OffsetCommit response: {other:?}"),
     }
 }

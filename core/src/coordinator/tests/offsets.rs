@@ -19,7 +19,7 @@ fn delete_offset(bench: &mut Bench, group: &str) -> OffsetDeleteResponse {
     let request = OffsetDeleteRequest::default().with_group_id(GroupId(text(group))).with_topics(vec![topic]);
     match bench.ask(0, RequestKind::OffsetDelete(request)) {
         GroupResponse::OffsetDelete(response) => response,
-        other => panic!("not an OffsetDelete answer: {other:?}"),
+        other => panic!("not an OffsetDelete response: {other:?}"),
     }
 }
 
@@ -120,7 +120,8 @@ fn the_metadata_size_limit_applies_per_partition() {
     let mut second = body.topics[0].partitions[0].clone();
     second.partition_index = 1;
     second.committed_metadata = Some(text(&"x".repeat(4_097)));
-    // 4096 UTF-16 code units in 12288 bytes. Kafka counts code units.
+    // The metadata has 4096 UTF-16 code units but 12288 bytes. It is accepted because Kafka counts code
+    // units.
     body.topics[0].partitions[0].committed_metadata = Some(text(&"\u{20ac}".repeat(4_096)));
     body.topics[0].partitions.push(second);
     match bench.ask(9, RequestKind::OffsetCommit(body)) {
@@ -128,7 +129,7 @@ fn the_metadata_size_limit_applies_per_partition() {
             let codes: Vec<_> = response.topics[0].partitions.iter().map(|p| p.error_code).collect();
             assert_eq!(codes, [0, 12]);
         }
-        other => panic!("not an OffsetCommit answer: {other:?}"),
+        other => panic!("not an OffsetCommit response: {other:?}"),
     }
     assert_eq!(bench.fetched("g"), 5);
 }
@@ -145,18 +146,18 @@ fn fetch_by_version() {
             OffsetFetchRequest::default().with_group_id(GroupId(text("g"))).with_topics(Some(vec![topic]));
         let GroupResponse::OffsetFetch(response) = bench.ask(version, RequestKind::OffsetFetch(request))
         else {
-            panic!("not an OffsetFetch answer")
+            panic!("not an OffsetFetch response")
         };
         let partitions = &response.topics[0].partitions;
         let seen: Vec<_> =
             partitions.iter().map(|p| (p.committed_offset, p.metadata.as_deref(), p.error_code)).collect();
         assert_eq!(seen, [(5, Some("note"), 0), (-1, Some(""), 0)], "version {version}");
     }
-    // Null topics means all topics. A missing group has none, which is not an error.
+    // A null topic list requests all topics. For a missing group the result is empty, which is not an error.
     for (group, count) in [("g", 1), ("h", 0)] {
         let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(None);
         let GroupResponse::OffsetFetch(response) = bench.ask(5, RequestKind::OffsetFetch(request)) else {
-            panic!("not an OffsetFetch answer")
+            panic!("not an OffsetFetch response")
         };
         assert_eq!((response.error_code, response.topics.len()), (0, count));
     }
@@ -166,7 +167,7 @@ fn fetch_by_version() {
         |name: &str| OffsetFetchRequestGroup::default().with_group_id(GroupId(text(name))).with_topics(None);
     let request = OffsetFetchRequest::default().with_groups(vec![group("g"), group("h"), group("x")]);
     let GroupResponse::OffsetFetch(response) = bench.ask(8, RequestKind::OffsetFetch(request)) else {
-        panic!("not an OffsetFetch answer")
+        panic!("not an OffsetFetch response")
     };
     let counts: Vec<_> = response.groups.iter().map(|group| group.topics.len()).collect();
     assert_eq!(counts, [1, 1, 0]);
@@ -180,15 +181,15 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
     assert!(bench.answer(fetch).is_none());
     let other = bench.send(9, fetch_request("h", &[("t", 0)], true));
-    assert!(bench.answer(other).is_some(), "nothing is in flight for that group");
+    assert!(bench.answer(other).is_some(), "a group without commits in flight must get an immediate response");
     bench.commit_one();
-    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else { panic!("no answer") };
+    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else { panic!("no OffsetFetch response") };
     assert_eq!(response.groups[0].topics[0].partitions[0].committed_offset, 10);
     // If the wait times out, the consumer gets NOT_COORDINATOR and looks up the coordinator again.
     bench.send(9, commit_request("g", 11));
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
     bench.advance(5_000);
-    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else { panic!("no answer") };
+    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else { panic!("no OffsetFetch response") };
     assert_eq!(response.groups[0].error_code, 16);
 }
 
@@ -294,8 +295,8 @@ fn a_retention_time_from_the_client_is_honoured() {
     assert_eq!(bench.fetched("g"), -1);
 }
 
-/// librdkafka retries only the partitions listed in the response (librdkafka issue 5586). A request-level
-/// NOT_COORDINATOR alone leaves the consumer with its assignment but without offsets forever.
+/// librdkafka retries only the partitions listed in the response (librdkafka issue 5586). If the response has
+/// only a request-level NOT_COORDINATOR, the consumer keeps its assignment but never gets its offsets.
 #[test]
 fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
     let mut bench = Bench::new();
@@ -314,7 +315,7 @@ fn a_former_coordinator_returns_partition_errors_that_trigger_a_retry() {
             request = request.with_group_id(group.group_id).with_topics(Some(topics.collect()));
         }
         let GroupResponse::OffsetFetch(answer) = bench.ask(version, RequestKind::OffsetFetch(request)) else {
-            panic!("not an OffsetFetch answer")
+            panic!("not an OffsetFetch response")
         };
         let (code, codes): (i16, Vec<i16>) = if version >= 8 {
             let group = &answer.groups[0];

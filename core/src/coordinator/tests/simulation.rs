@@ -48,8 +48,8 @@ struct Simulation {
     /// The leaders reported to members, by group incarnation and generation. A static member's id may change
     /// within a generation.
     leaders: BTreeMap<(u64, i32), BTreeSet<String>>,
-    /// The group's incarnation, incremented on a coordinator failover or when the group is removed and its
-    /// generations restart.
+    /// A counter that separates the periods in which generation numbers are unique. It is incremented on a
+    /// coordinator failover, and when the group is removed and its generations restart.
     life: u64,
     moves: u64,
 }
@@ -105,15 +105,15 @@ impl Simulation {
         }
         check(&self.bench.coordinator);
         let fetched = self.bench.fetched(GROUP);
-        assert!(fetched >= self.acknowledged_offset, "acknowledged {} is lost", self.acknowledged_offset);
+        assert!(fetched >= self.acknowledged_offset, "the acknowledged offset {} was lost", self.acknowledged_offset);
         // Replaying the whole log is the slow part, so do it only occasionally.
         if self.random.random_bool(0.1) {
             self.check_replay();
         }
     }
 
-    /// Fails over to a new coordinator. A prefix of the appends in flight reaches the partition log without
-    /// the waiting clients knowing.
+    /// Fails over to a new coordinator. The first few appends in flight reach the partition log, but the
+    /// waiting clients do not learn that.
     fn move_coordinator(&mut self) {
         let kept = self.random.random_range(0..=self.bench.in_flight.len());
         for (_, records) in self.bench.in_flight.drain(..kept) {
@@ -174,7 +174,7 @@ impl Simulation {
                 0 => {}
                 27 | 22 => self.clients[index].stage = Stage::Out,
                 25 | 82 => self.crash(index),
-                other => panic!("heartbeat answered {other}"),
+                other => panic!("unexpected Heartbeat error code {other}"),
             },
         }
     }
@@ -235,7 +235,7 @@ impl Simulation {
             }
             14 | 15 | 16 | 27 => self.clients[index].stage = Stage::Out,
             25 | 82 => self.crash(index),
-            other => panic!("JoinGroup answered {other}"),
+            other => panic!("unexpected JoinGroup error code {other}"),
         }
     }
 
@@ -243,20 +243,20 @@ impl Simulation {
         match answer.error_code {
             0 => {
                 let assignment = std::str::from_utf8(&answer.assignment).unwrap();
-                let (given, member_id) = assignment.split_once(' ').expect("every member is given something");
+                let (given, member_id) = assignment.split_once(' ').expect("every member must get an assignment");
                 let given: i32 = given.parse().unwrap();
                 let is_static = self.clients[index].instance_id.is_some();
-                assert_eq!(given, generation, "an assignment of another generation");
+                assert_eq!(given, generation, "the member got an assignment of another generation");
                 assert!(
                     is_static || member_id == self.clients[index].member_id,
-                    "another member's assignment"
+                    "the member got another member's assignment"
                 );
-                assert!(self.assigned.contains(&(given, member_id.to_owned())), "nobody assigned that");
+                assert!(self.assigned.contains(&(given, member_id.to_owned())), "no leader sent this assignment");
                 self.clients[index].stage = Stage::Stable(generation);
             }
             15 | 16 | 22 | 27 => self.clients[index].stage = Stage::Out,
             25 | 82 => self.crash(index),
-            other => panic!("SyncGroup answered {other}"),
+            other => panic!("unexpected SyncGroup error code {other}"),
         }
     }
 
@@ -279,7 +279,7 @@ impl Simulation {
         self.bench.is_stalled = false;
         self.bench.advance(QUIET_MS);
         self.collect();
-        assert!(self.bench.versions.is_empty(), "never answered: {:?}", self.bench.versions);
+        assert!(self.bench.versions.is_empty(), "calls without a response: {:?}", self.bench.versions);
         if let Some(group) = self.bench.coordinator.groups.get(GROUP) {
             assert_eq!((group.state, group.members.len(), group.pending_members.len()), (State::Empty, 0, 0));
         }
@@ -327,13 +327,13 @@ fn check_members(group: &Group) {
     assert!(group.pending_sync.iter().all(|member_id| group.members.contains_key(member_id)));
     assert!(group.pending_members.iter().all(|member_id| !group.members.contains_key(member_id)));
     match &group.leader {
-        Some(leader) => assert!(group.members.contains_key(leader), "the leader is a member"),
-        None => assert!(group.members.is_empty(), "members have a leader"),
+        Some(leader) => assert!(group.members.contains_key(leader), "the leader must be a member"),
+        None => assert!(group.members.is_empty(), "a group with members must have a leader"),
     }
     let mut instances = BTreeSet::new();
     for member in group.members.values() {
         if let Some(instance_id) = &member.group_instance_id {
-            assert!(instances.insert(instance_id), "one member for each instance");
+            assert!(instances.insert(instance_id), "an instance id must belong to only one member");
             assert_eq!(group.static_member_id(instance_id), Some(&member.id));
         }
         if group.state == State::Stable {

@@ -70,7 +70,7 @@ fn a_rejoining_static_leader_skips_the_assignment() {
         if skips {
             assert_eq!((&answer.leader, answer.members.len()), (&answer.member_id, 2));
         } else {
-            assert_eq!(answer.leader.as_str(), ids[leader], "an old client must not think it leads");
+            assert_eq!(answer.leader.as_str(), ids[leader], "an old client must not be reported as the leader");
         }
     }
 }
@@ -165,12 +165,13 @@ fn an_administrator_removes_a_static_member_by_its_instance() {
 fn a_static_member_stays_through_a_rebalance_until_its_session_ends() {
     let mut bench = Bench::new();
     let (ids, leader) = static_pair(&mut bench);
-    // The leader rejoins; the other does not, but heartbeats until the rebalance timeout.
+    // The leader rejoins. The other member does not, but keeps sending heartbeats until the rebalance
+    // timeout.
     let call = bench.send(9, static_join("g", ["a", "b"][leader], &ids[leader], &["range", "sticky"]));
     for _ in 0..12 {
         bench.advance(5_000);
         bench.heartbeat("g", &ids[1 - leader], 1);
     }
     let answer = joined(bench.answer(call));
-    assert_eq!((answer.generation_id, answer.members.len()), (2, 2), "both are in the new generation");
+    assert_eq!((answer.generation_id, answer.members.len()), (2, 2), "both members are in the new generation");
 }

@@ -60,7 +60,7 @@ fn codes(response: &OffsetCommitResponse) -> Vec<i16> {
 fn committed(response: GroupResponse) -> Vec<i16> {
     match response {
         GroupResponse::OffsetCommit(response) => codes(&response),
-        other => panic!("not an OffsetCommit answer: {other:?}"),
+        other => panic!("not an OffsetCommit response: {other:?}"),
     }
 }
 
@@ -103,7 +103,7 @@ fn offsets_of_nonexistent_topics_cannot_be_deleted() {
     });
     let request = OffsetDeleteRequest::default().with_group_id(GroupId(text("g"))).with_topics(topics.into());
     let GroupResponse::OffsetDelete(response) = bench.ask(0, RequestKind::OffsetDelete(request)) else {
-        panic!("not an OffsetDelete answer")
+        panic!("not an OffsetDelete response")
     };
     let rows = response.topics.iter().flat_map(|topic| &topic.partitions).map(|row| row.error_code);
     assert_eq!(rows.collect::<Vec<_>>(), [0, 3, 3, 3]);
@@ -129,7 +129,7 @@ fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
     // This commit is in flight when the topic is deleted.
     bench.send(9, commit_request("g", 6));
     bench.place_topic(Some(3));
-    assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None), "before the deletion is written");
+    assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None), "the old offset must be hidden even before its tombstone is committed");
     bench.commit_one();
     assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None));
     let call = bench.send(9, commit_request("g", 1));
@@ -147,7 +147,7 @@ fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
         bench.ask(9, commit_request("g", 5));
         bench.is_stalled = true;
         bench.place_topic(successor);
-        assert_eq!(bench.in_flight.len(), 1, "the offset's tombstone, which will be lost");
+        assert_eq!(bench.in_flight.len(), 1, "the offset's tombstone must be in flight, so that the failover loses it");
         bench.coordinator = coordinator(&GroupConfig::default(), 1 << 64);
         assert!(!bench.coordinator.has_strays());
         load(&mut bench.coordinator, &bench.log);
@@ -162,8 +162,8 @@ fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
     }
 }
 
-/// An offset has no topic id if the client gave a retention time, which Kafka's record version with an id
-/// cannot store, or if it was written before ids were stored.
+/// An offset has no topic id in two cases. Either the client gave a retention time, which Kafka's record
+/// version with a topic id cannot store, or the offset was written before topic ids were stored.
 #[test]
 fn an_offset_without_an_id_belongs_to_the_topic_that_had_the_name_at_commit_time() {
     let without_id =
@@ -172,7 +172,8 @@ fn an_offset_without_an_id_belongs_to_the_topic_that_had_the_name_at_commit_time
     bench.ask(4, without_id(5));
     bench.fail_over();
     assert_eq!(bench.fetched("g"), 5, "the offset is loaded normally");
-    // Another node is the coordinator, and the offset still exists when this node takes over.
+    // The topic is re-created while another node is the coordinator. The old offset still exists when this
+    // node takes over.
     bench.coordinator.deactivate();
     bench.now_ms += 10;
     bench.place_topic(Some(3));
@@ -187,7 +188,7 @@ fn an_offset_without_an_id_belongs_to_the_topic_that_had_the_name_at_commit_time
     load(&mut bench.coordinator, &bench.log);
     bench.coordinator.activate(bench.now_ms, wall_ms);
     bench.drain();
-    assert_eq!(bench.fetched("g"), 1, "this one was committed for the successor");
+    assert_eq!(bench.fetched("g"), 1, "an offset committed for the re-created topic must be kept");
 }
 
 #[test]
@@ -198,11 +199,11 @@ fn topics_are_identified_by_id_from_version_10() {
     request.topics[0].topic_id = id(1);
     request.topics[1].topic_id = id(9);
     let GroupResponse::OffsetCommit(response) = bench.ask(10, RequestKind::OffsetCommit(request)) else {
-        panic!("not an OffsetCommit answer")
+        panic!("not an OffsetCommit response")
     };
     assert_eq!(codes(&response), [0, 3, 100]);
     assert_eq!(response.topics.iter().map(|topic| topic.topic_id).collect::<Vec<_>>(), [id(1), id(9)]);
-    assert_eq!(bench.fetched("g"), 5, "it is the same offset by name");
+    assert_eq!(bench.fetched("g"), 5, "an offset committed by topic id can be fetched by topic name");
 
     let mut fetch = |topics: Option<&[u128]>| {
         let asked = topics.map(|ids| {
@@ -213,7 +214,7 @@ fn topics_are_identified_by_id_from_version_10() {
         let group = OffsetFetchRequestGroup::default().with_group_id(GroupId(text("g"))).with_topics(asked);
         let request = OffsetFetchRequest::default().with_groups(vec![group]);
         let GroupResponse::OffsetFetch(response) = bench.ask(10, RequestKind::OffsetFetch(request)) else {
-            panic!("not an OffsetFetch answer")
+            panic!("not an OffsetFetch response")
         };
         let row = |topic: &OffsetFetchResponseTopics| {
             let partition = &topic.partitions[0];

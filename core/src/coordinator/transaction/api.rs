@@ -16,8 +16,8 @@ pub struct ProducerEpoch {
     pub epoch: i16,
 }
 
-/// A partition in a transaction. It includes the topic id, so a re-created topic with the same name gets a
-/// marker only if the producer also writes to it.
+/// A partition in a transaction. It includes the topic id. If the topic is deleted and re-created with the
+/// same name, the new topic therefore gets a marker only if the producer also writes to it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicPartition {
     /// The topic's name.
@@ -55,7 +55,8 @@ pub enum TransactionQuestion {
         producer: ProducerEpoch,
         /// The partitions, by name.
         partitions: Vec<(Name, i32)>,
-        /// The transaction version: 2 for clients whose partitions are added by the partition leaders.
+        /// The transaction version. It is 2 for clients that leave it to the partition leaders to add
+        /// partitions.
         version: i16,
     },
     /// Checks whether partitions are part of the transaction.
@@ -89,7 +90,8 @@ pub struct ListFilter {
     pub states: Vec<State>,
     /// Producer ids to match.
     pub producers: Vec<i64>,
-    /// Matches transactions that began longer ago than this; a negative value matches all.
+    /// Matches transactions that began more than this many milliseconds ago. A negative value matches all
+    /// transactions.
     pub duration_ms: i64,
 }
 
@@ -104,7 +106,7 @@ pub enum TransactionAnswer {
     Added,
     /// Whether each partition is part of the transaction, in request order.
     Verified(Vec<bool>),
-    /// One transactional id.
+    /// The description of one transactional id.
     Described(Box<TransactionView>),
     /// The transactional ids that match the filter.
     Listed(Vec<TransactionView>),

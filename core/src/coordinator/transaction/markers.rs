@@ -11,7 +11,8 @@ use super::service::{Due, TransactionCoordinator};
 use super::state::State;
 use crate::coordinator::{Action, Name};
 
-/// Time without a reply after which a marker request is resent, because the request or the reply was lost.
+/// Time after which a marker request without a reply is resent, on the assumption that the request or the
+/// reply was lost.
 const ASK_AGAIN_MS: u64 = 1_000;
 /// Delay before retrying a marker that a partition rejected temporarily, for example because it has no
 /// leader.

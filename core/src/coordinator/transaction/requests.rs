@@ -1,8 +1,9 @@
-//! Handles requests from transactional producers and from partition leaders. The checks run in Kafka's order,
-//! because clients treat some errors as fatal.
+//! Handles requests from transactional producers and from partition leaders. The checks run in the same order
+//! as in Kafka, because the order decides which error a client gets, and clients treat some errors as fatal.
 //!
-//! Where Kafka returns CONCURRENT_TRANSACTIONS immediately, the request here waits briefly for the pending
-//! operation. That takes milliseconds, whereas clients retry only after 20 to 100 ms.
+//! While an operation on a transaction is pending, Kafka rejects further requests immediately with
+//! CONCURRENT_TRANSACTIONS. chronik instead lets such a request wait briefly. The pending operation takes
+//! milliseconds, whereas clients retry only after 20 to 100 ms.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::planted::{Bug, is_planted};
@@ -167,8 +168,8 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Returns whether each partition is in the transaction. A pending transition is ignored, because the
-    /// requesting partition leader checks for a marker itself.
+    /// Returns whether each partition is in the transaction. A pending state transition is ignored, because
+    /// the partition leader that sent the request checks separately whether a marker has been written.
     fn verify(
         &self,
         id: &Name,
@@ -189,9 +190,10 @@ impl TransactionCoordinator {
         Ok(partitions.iter().map(takes_part).collect())
     }
 
-    /// Confirms the partitions that the client has added by name (`parts`). Markers are addressed by topic
-    /// id, so a topic that has since been re-created is first added to the transaction. Kafka also accepts
-    /// such a write.
+    /// Responds to a verification request. `parts` has one flag per partition, which is true if the client
+    /// added a partition with that name. Markers are addressed by topic id, so if such a topic has since been
+    /// re-created, the new topic is first added to the transaction. Kafka also accepts a write to the
+    /// re-created topic.
     fn confirm(&mut self, call: CallId, id: &Name, partitions: &[(Name, i32)], parts: Vec<bool>) {
         let Some(known) = self.transactions.get(id) else { return };
         let Some(value) = &known.value else { return };
@@ -208,7 +210,7 @@ impl TransactionCoordinator {
             return self.refuse(call, ErrorCode::ConcurrentTransactions);
         }
         let mut next = value.with_partitions(recreated.iter().cloned(), value.client_version, self.wall_ms);
-        // Each re-created partition replaces its predecessor.
+        // Each re-created partition replaces the deleted partition with the same name.
         let is_replaced = |old: &TopicPartition| {
             recreated
                 .iter()
@@ -279,7 +281,7 @@ impl TransactionCoordinator {
 /// The result of validating an EndTxn request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// Start ending the transaction.
+    /// Begin to commit or abort the transaction.
     Begin,
     /// The transaction has already ended with this outcome; repeat the response.
     Again,
@@ -329,8 +331,8 @@ impl TransactionValue {
             (State::Ongoing, _) if is_current => Ok(End::Begin),
             (State::Empty, false) if is_current => Ok(End::Begin),
             (State::Empty, true) if is_current => invalid,
-            // EndTxn for the next transaction, sent before all markers of the previous one are written. Kafka
-            // treats such a client as a zombie.
+            // This EndTxn is for the next transaction, but not all markers of the previous transaction are
+            // written yet. Kafka would fence such a client as a zombie.
             (State::PrepareCommit | State::PrepareAbort, _) if is_current => {
                 Err(ErrorCode::ConcurrentTransactions)
             }
@@ -354,7 +356,7 @@ impl TransactionValue {
     }
 }
 
-/// Returns the error for a producer id or epoch that is not the current one of the transactional id.
+/// Returns an error if the producer id or epoch is not the current one for the transactional id.
 fn stranger(value: &TransactionValue, producer: ProducerEpoch) -> Option<ErrorCode> {
     match value.producer_id == producer.id {
         false => Some(ErrorCode::InvalidProducerIdMapping),

@@ -147,8 +147,8 @@ impl TransactionCoordinator {
     }
 
     /// Starts serving requests, once all records are loaded and this node leads in term `epoch`. Resumes
-    /// every transaction in a Prepare state. Ongoing transactions get their full timeout again, because their
-    /// start time came from a different clock.
+    /// writing the markers of every transaction in a Prepare state. Ongoing transactions get their full
+    /// timeout again, because their start time may come from another node's clock.
     pub fn activate(&mut self, epoch: i32, now_ms: u64, wall_ms: i64) {
         (self.now_ms, self.wall_ms, self.epoch) = (now_ms, wall_ms, epoch);
         self.phase = Phase::Active;
@@ -212,7 +212,7 @@ impl TransactionCoordinator {
         std::mem::take(&mut self.actions)
     }
 
-    /// The whole committed state as records.
+    /// Returns the whole committed state as records.
     pub fn live_records(&self) -> impl Iterator<Item = Record> {
         let known = self.transactions.iter().filter_map(|(id, known)| Some((id, known.value.as_ref()?)));
         known.map(|(id, value)| record(id, Some(value), value.updated_ms))

@@ -1,9 +1,9 @@
 //! The states of a transactional id and the transitions between them. Pure: each function returns the next
 //! value, which takes effect once its record is committed.
 //!
-//! Clients never get epoch 32767, which is reserved for fencing the last usable epoch. With transaction
-//! version 2, the epoch is bumped at the end of each transaction, and at epoch 32766 the client gets a new
-//! producer id instead.
+//! Clients never get epoch 32767. It is reserved so that a producer with the last usable epoch, 32766, can
+//! still be fenced. With transaction version 2, the epoch is bumped at the end of each transaction. A client
+//! at epoch 32766 gets a new producer id instead.
 
 use std::collections::BTreeSet;
 
@@ -80,9 +80,10 @@ impl State {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct TransactionValue {
     pub(super) producer_id: i64,
-    /// The producer id before the last change.
+    /// The producer id before the last state transition.
     pub(super) previous_producer_id: i64,
-    /// The next producer id, set while the last epoch of `producer_id` completes its transaction.
+    /// The producer id that replaces `producer_id`. Set only while a transaction in the last usable epoch is
+    /// being completed.
     pub(super) next_producer_id: i64,
     pub(super) epoch: i16,
     /// The client's previous epoch, used to recognize a retry; −1 if no retry is accepted.
@@ -137,8 +138,8 @@ impl TransactionValue {
         Self { state, previous_producer_id: self.producer_id, updated_ms: wall_ms, ..self.clone() }
     }
 
-    /// Whether a producer that presents its former id and epoch may continue. It must have the current
-    /// producer id, or the previous one with its epochs exhausted.
+    /// Whether a producer that presents its former id and epoch may continue. The id must be the current
+    /// producer id. The previous producer id is accepted only if its epochs were exhausted.
     pub(super) fn knows(&self, former: ProducerEpoch) -> bool {
         former.id == self.producer_id
             || (former.id == self.previous_producer_id && is_exhausted(former.epoch))

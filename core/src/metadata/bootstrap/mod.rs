@@ -1,6 +1,6 @@
 //! Decides how a node without metadata (a "fresh" node) becomes part of a cluster. It either forms a new
 //! cluster with the other nodes in its peer list or joins an existing one (core/docs/safety.md, rules 8 and
-//! 18).
+//! 18). The nodes that form a cluster are its *founders*.
 //!
 //! ```text
 //! poll every node in the peer list for its status ─▶ decide:
@@ -11,13 +11,15 @@
 //!   agree on the peer list and on every directory id     ─▶ Form
 //!   anything else                                        ─▶ Wait or Obstructed, with the reason
 //! ```
-//! Pure; runs on shard 0 until Raft group 0 exists there. Only group 0 itself survives a restart. Until it is
-//! durable the node has promised nothing, and afterwards the node is a member.
+//! Pure; runs on shard 0 until Raft group 0 (the metadata quorum) exists there. None of this state survives a
+//! restart, and none needs to. Until group 0 is on disk, the node has made no commitment to other nodes.
+//! Afterwards, the node is a member of the cluster.
 //!
 //! Two different clusters cannot form, for the following reason. A node forms a cluster only after every node
 //! in the list has reported that it is fresh and knows the same directories. Suppose that a disk is replaced
-//! after some nodes have formed a cluster. Forming another cluster with the new directory would require one
-//! of those nodes to report that it is fresh and knows the new directory, but that node is no longer fresh.
+//! after some nodes have formed a cluster. To form another cluster with the new directory, those nodes would
+//! have to report that they are fresh and know the new directory. They cannot, because they are already
+//! members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,10 +45,10 @@ const NAMED_MAX: usize = 64;
 pub struct Hello {
     /// The node.
     pub node: NodeId,
-    /// Its data directory.
+    /// The id of the node's data directory.
     #[serde(with = "uuid_text")]
     pub directory: Uuid,
-    /// Whether it has metadata.
+    /// Whether the node has metadata.
     pub standing: Standing,
 }
 
@@ -55,7 +57,7 @@ pub struct Hello {
 pub struct Founder {
     /// The node.
     pub node: NodeId,
-    /// Its data directory.
+    /// The id of the node's data directory.
     #[serde(with = "uuid_text")]
     pub directory: Uuid,
 }
@@ -79,7 +81,8 @@ pub enum Standing {
         replicas: MetadataReplicas,
         /// The active controller, if known.
         leader: Option<NodeId>,
-        /// The brokers' addresses. The requesting node's configuration file may list only one of them.
+        /// The brokers' addresses. They are included because the requesting node's configuration file may
+        /// list only one broker.
         #[serde(default)]
         addresses: Vec<(NodeId, Endpoint)>,
     },
@@ -161,8 +164,8 @@ impl Bootstrap {
         // Ignore a status whose node id is not the sender's.
         if hello.node == from && from != self.node {
             if let Standing::Member { addresses, replicas, leader, .. } = &hello.standing {
-                // Add the leader first, because this node can register only through the leader and its
-                // configuration file may not list the leader.
+                // Add the leader first, so that the size limit cannot exclude it. This node can register only
+                // through the leader, which its configuration file may not list.
                 let members = replicas.replicas.iter().map(|member| member.node);
                 let brokers = addresses.iter().map(|(node, _)| *node);
                 for node in leader.iter().copied().chain(members).chain(brokers) {

@@ -1,4 +1,5 @@
-//! Tests of when nodes form a cluster, join one or wait, and that no order of events creates two clusters.
+//! Tests of when nodes form a cluster, join one or wait. They also check that no order of events creates two
+//! clusters.
 
 use std::collections::BTreeMap;
 
@@ -57,8 +58,8 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
     for node in 1..=3 {
         let mut own = fresh(node, &[3, 1, 2]);
         for other in (1..=3).filter(|other| *other != node) {
-            assert!(matches!(own.decide(0), Decision::Wait(_)), "not without node {other}");
-            // A peer list that omits the node itself is equivalent.
+            assert!(matches!(own.decide(0), Decision::Wait(_)), "the cluster must not form without node {other}");
+            // It makes no difference whether a node's peer list includes the node itself.
             let others: Vec<i32> = (1..=3).filter(|peer| *peer != other).collect();
             // Replies from the other nodes are not enough. Each must also know the same directories as this
             // node.
@@ -82,7 +83,7 @@ fn different_peer_lists_form_no_cluster() {
     assert!(why.contains("[1, 2, 3]") && why.contains("[1, 2]"), "{why}");
     let mut copied = fresh(1, &[1, 2]);
     hears(&mut copied, &Hello { directory: directory(1), ..knowing(2, &[1, 2]) }, 0);
-    assert!(matches!(copied.decide(0), Decision::Obstructed(_)), "a copied data directory");
+    assert!(matches!(copied.decide(0), Decision::Obstructed(_)), "a copied data directory must prevent the cluster from forming");
 }
 
 #[test]
@@ -131,11 +132,11 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
         *cluster_id = Some("d".to_owned());
     }
     hears(&mut own, &other, 0);
-    assert!(matches!(own.decide(0), Decision::Obstructed(_)), "nodes of two clusters");
+    assert!(matches!(own.decide(0), Decision::Obstructed(_)), "peers from two different clusters must prevent joining");
 }
 
-/// The leader joined after the others had formed the cluster. Any other member would only keep redirecting to
-/// the leader.
+/// The leader joined after the other nodes had formed the cluster, so the peer list does not contain it. The
+/// node must contact it anyway, because the other members only redirect to the leader.
 #[test]
 fn a_node_registers_through_a_leader_missing_from_its_peer_list() {
     let replicas = MetadataReplicas { replicas: founders(&[(1, 1), (2, 2), (4, 4)]), ..Default::default() };
@@ -163,7 +164,7 @@ proptest! {
         let mut wipes = 0u128;
         let mut world: Vec<Node> = ids.iter().map(|id| Node::Fresh(fresh(*id, &ids))).collect();
         let mut dirs: Vec<u128> = vec![1, 2, 3];
-        // The cluster that each surviving directory has committed to.
+        // For each directory that has not been wiped, the founders of the cluster that it has formed.
         let mut promised: BTreeMap<u128, Vec<MetadataReplica>> = BTreeMap::new();
         // Clusters formed by a majority, which may have acknowledged writes.
         let mut complete: Vec<Vec<MetadataReplica>> = Vec::new();
@@ -207,7 +208,7 @@ proptest! {
             for old in &complete {
                 // No other cluster forms while a majority of the founders keep their disks.
                 let lost = old.iter().filter(|founder| gone.contains(&founder.directory.as_u128())).count();
-                prop_assert!(lost >= 2 || now.iter().all(|other| other == old), "{old:?} and {now:?}");
+                prop_assert!(lost >= 2 || now.iter().all(|other| other == old), "two clusters were formed: {old:?} and {now:?}");
             }
         }
     }

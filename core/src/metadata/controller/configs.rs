@@ -300,7 +300,7 @@ fn altered_value(
     };
     let for_all = *scope == ConfigScope::Cluster;
     if alteration.operation == Operation::Delete {
-        // Kafka never rejects a removal, because a config that cannot be set is never present (checked with
+        // Kafka never rejects the removal of a config, not even of one that cannot be set (checked with
         // 4.3.1).
         return Ok(None);
     }
@@ -323,8 +323,8 @@ fn altered_value(
         false => check_dynamic(definition.name, &value, for_all),
     };
     checked.map(Some).map_err(|error| match (&error, of_topic) {
-        // Kafka returns INVALID_REQUEST for a bad broker config value and INVALID_CONFIG only for topics
-        // (checked with 4.3.1).
+        // For a bad value, Kafka returns INVALID_REQUEST if it is a broker config, and INVALID_CONFIG only if
+        // it is a topic config (checked with 4.3.1).
         (ConfigError::BadValue { .. }, false) => invalid_request(error.to_string()),
         _ => config_error(&error),
     })

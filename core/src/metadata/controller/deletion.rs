@@ -44,8 +44,8 @@ impl Controller {
                 }
             };
             if retry && found.is_ok() {
-                // This topic is a successor of the deleted one, unless the quota rejected this entry on the
-                // first attempt.
+                // The request is a retry, but the topic exists. Either it was re-created after the first
+                // attempt deleted it, or the quota rejected this entry on the first attempt.
                 let unknown = super::outcome_unknown();
                 rows.push(match context.quota {
                     Some(_) => row.with_error_code(unknown.code.code()).with_error_message(message(&unknown)),

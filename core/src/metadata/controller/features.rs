@@ -2,11 +2,11 @@
 //! and which protocols clients use.
 //!
 //! A chronik-specific feature is allowed (level 1) once every broker has been seen running a version that
-//! supports it, and is revoked if an older broker joins. The next level records that the feature has been
-//! used, after which older nodes are rejected.
+//! supports it. It is revoked if an older broker joins. Level 2 records that the feature has been used, and
+//! from then on older nodes are rejected.
 //!
-//! `transaction.version` and the features for the group kinds are Kafka's own and are visible to clients.
-//! Administrators change them with UpdateFeatures.
+//! `transaction.version` and the features for consumer, share and streams groups are Kafka's own and are
+//! visible to clients. Administrators change them with UpdateFeatures.
 
 use chronik_net::codec::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use chronik_net::codec::messages::update_features_response::{
@@ -90,7 +90,7 @@ impl Controller {
         self.finish(mark.into_iter().collect(), (), Vec::new())
     }
 
-    /// Plans UpdateFeatures, versions 0 to 2. Either all updates are applied or none.
+    /// Plans UpdateFeatures, versions 0 to 2. The updates are applied atomically.
     pub fn plan_feature_updates(
         &mut self,
         request: &UpdateFeaturesRequest,
@@ -177,7 +177,7 @@ impl Controller {
     }
 }
 
-/// Returns the commands that mark the features needed by `commands` as used.
+/// Returns additional commands that mark a feature as used if `commands` need that feature.
 pub(super) fn marks_of_use(controller: &Controller, commands: &[Command]) -> Vec<Command> {
     let level = |name| controller.speculative.feature_level(name);
     let makes_transactions =

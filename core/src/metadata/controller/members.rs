@@ -15,8 +15,8 @@ use crate::metadata::requests::Reached;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::{MetadataReplicas, Partition, same_members};
 
-/// Maximum number of internal topic partitions that gain replicas at a time. Each set is copied to the new
-/// disk before the next set starts.
+/// Maximum number of internal topic partitions that gain replicas at a time. The next partitions start only
+/// after these have been copied to their new replicas.
 const GROWING_MAX: usize = 10;
 
 impl Controller {
@@ -47,8 +47,8 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Replaces a replica that lost part of its log with a new replica on the same node, provided that other
-    /// replicas have the log.
+    /// Replaces a replica that lost part of its log with a new replica on the same node. Does nothing if the
+    /// partition has no other replica to copy the log from.
     pub fn plan_renewal(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
         let target = self.speculative.partition(topic, number).map(Partition::target);
         let mut commands = Vec::new();

@@ -1,5 +1,5 @@
-//! Converts admin requests to commands of the metadata log. Pure; runs only on shard 0 of the active
-//! controller.
+//! Converts admin requests to commands of the metadata log, which is called *planning*. Pure; runs only on
+//! shard 0 of the active controller.
 //!
 //! Requests are planned against the committed state plus the commands in flight, so they see each other's
 //! effects without waiting for each other. For example, the second of two requests to create the same topic
@@ -104,8 +104,9 @@ impl RowError {
     }
 }
 
-/// Returns the error for an entry of a retried request that would still change something. Either the first
-/// attempt rejected the entry, or its effect has since been undone.
+/// Returns the error for an entry of a retried request, if the entry would still change something. The
+/// outcome of the first attempt is unknown: either it rejected the entry, or its effect has since been
+/// undone.
 fn outcome_unknown() -> RowError {
     RowError::new(
         ResponseError::RequestTimedOut,
@@ -120,7 +121,8 @@ pub struct Controller {
     speculative: MetadataState,
     /// Number of plans whose commands are not yet committed.
     in_flight: usize,
-    /// The replica load of `speculative`, computed when a creation first needs it.
+    /// The replica load of each broker in `speculative`. It is computed the first time that partitions are
+    /// created.
     load: Option<Arc<Load>>,
 }
 
@@ -194,8 +196,8 @@ impl Controller {
         let at = usize::from(matches!(commands.first(), Some(Command::MintClusterId { .. })));
         commands.splice(at..at, features::marks_of_use(self, &commands));
         for command in &commands {
-            // A plan that conflicts with its base state would be acknowledged and then rejected on every
-            // node.
+            // A command that conflicts with the state that it was planned against would be acknowledged to
+            // the client and then rejected on every node.
             let applied = self.speculative.apply(command);
             assert!(applied.is_ok(), "planned a conflicting command: {applied:?}");
             self.update_load(command);
@@ -275,7 +277,8 @@ pub fn is_ready(snapshot: &Snapshot, awaited: &Uuid) -> bool {
 }
 
 /// A response whose successful entries can be converted to errors. This happens on a timeout
-/// (`RequestTimedOut`; the change is still applied) or a loss of leadership (`NotController`).
+/// (`RequestTimedOut`), in which case the change is still applied, or on a loss of leadership
+/// (`NotController`).
 pub trait AdminResponse {
     /// Sets `code` on every successful entry.
     fn fail(&mut self, code: ResponseError);

@@ -1,5 +1,6 @@
-//! The controller mutation quota (KIP-599), which limits partition creations and deletions. It is charged
-//! during planning for the changes that would be made, so a request that changes nothing costs nothing.
+//! The controller mutation quota (KIP-599), which limits partition creations and deletions. During planning,
+//! the quota is charged for the partitions that the plan creates or deletes, so a request that changes
+//! nothing costs nothing.
 
 use chronik_security::quota::{Bucket, Buckets, QuotaKey, QuotaSet};
 use kafka_protocol::error::ResponseError;
@@ -76,8 +77,9 @@ mod tests {
     const EXISTS: i16 = 36;
     const EXCEEDED: i16 = 89;
 
-    /// A cluster in which the client may create or delete one partition per second, with a burst of eleven. A
-    /// topic operation that starts within the quota is carried out in full.
+    /// A cluster in which the client may create or delete one partition per second, with a burst of eleven.
+    /// If the quota is not yet exhausted, a topic is created or deleted in full, even if that exceeds the
+    /// quota.
     struct Limited {
         world: World,
         quotas: QuotaSet,
@@ -133,14 +135,14 @@ mod tests {
     #[test]
     fn requests_over_the_quota_are_rejected_or_throttled() {
         let mut cluster = Limited::new();
-        assert_eq!(cluster.create(true, true), (vec![0, 0, 0], 0), "nothing was created");
+        assert_eq!(cluster.create(true, true), (vec![0, 0, 0], 0), "a validate-only request must not be charged");
         assert_eq!(cluster.create(true, false), (vec![0, 0, EXCEEDED], 5_000));
         assert_eq!(
             cluster.create(true, false),
             (vec![EXISTS, EXISTS, EXCEEDED], 5_000),
             "existing topics are not charged again"
         );
-        assert_eq!(cluster.create(false, false), (vec![EXISTS, EXISTS, 0], 13_000), "older clients wait");
+        assert_eq!(cluster.create(false, false), (vec![EXISTS, EXISTS, 0], 13_000), "older clients are throttled instead of rejected");
     }
 
     #[test]
@@ -158,7 +160,7 @@ mod tests {
             let deleted = cluster.ask(true, now_ms, |controller, context| {
                 controller.plan_delete_topics(&deletion, 5, context)
             });
-            assert_eq!(deleted.responses[0].error_code, code, "at {now_ms}");
+            assert_eq!(deleted.responses[0].error_code, code, "error code at {now_ms} ms");
         }
     }
 }

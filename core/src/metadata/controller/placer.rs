@@ -31,8 +31,9 @@ impl Draft {
         count_created(&mut self.load, command);
     }
 
-    /// Whether a broker is drained, meaning that it is marked and has no replicas. The mark alone is not
-    /// enough, because earlier versions set it whenever the replication factor of any topic was lowered.
+    /// Whether a broker is drained, meaning that it is marked as draining and has no replicas. The mark alone
+    /// is not enough, because earlier versions set it whenever the replication factor of any topic was
+    /// lowered.
     fn is_drained(&self, node: NodeId) -> bool {
         self.state.draining().contains(&node) && self.load.is_empty_on(node)
     }
@@ -43,8 +44,8 @@ impl Draft {
         brokers.map(|(node, broker)| Candidate { node: *node, rack: broker.rack.clone() })
     }
 
-    /// Returns `default.replication.factor`. If it is not set explicitly, drained brokers do not count
-    /// towards the default.
+    /// Returns `default.replication.factor`. If it is not set explicitly, it is capped at the number of
+    /// brokers that are not drained.
     pub(super) fn default_replication_factor(&self, snapshot: &Snapshot) -> i16 {
         let factor = snapshot.config.default_replication_factor;
         let drained = self.state.brokers().len() - self.eligible().count();
@@ -65,7 +66,7 @@ fn count_created(load: &mut Arc<Load>, command: &Command) {
 }
 
 impl Controller {
-    /// A copy of the planned state, for a request that creates partitions.
+    /// Returns a copy of the planned state, for a request that creates partitions.
     pub(super) fn draft(&mut self, snapshot: &Snapshot) -> Draft {
         let state = self.speculative.clone();
         let shard_counts = || state.brokers().keys().map(|node| (*node, snapshot.shard_count_of(*node)));
@@ -189,7 +190,7 @@ impl<'a> Placer<'a> {
         self.next_group = RaftGroupId(group.0 + 1);
         self.next_peer = PeerId(self.next_peer.0 + nodes.len() as u64);
         self.assigner.add(group, &replicas);
-        // A manual assignment may prefer a broker that is down.
+        // In a manual assignment, the preferred leader may be a broker that is down.
         let first_up = nodes.iter().copied().find(|node| !self.snapshot.fenced.contains(node));
         PartitionPlacement { group, replicas, first_leader: first_up.filter(|node| *node != nodes[0]) }
     }

@@ -195,8 +195,8 @@ fn a_deleted_topic_frees_its_broker_for_the_next() {
     assert_eq!(broker_of(&mut world, "d"), 2);
 }
 
-/// During a rolling restart, topics with three replicas can be created, but not topics that would lack a
-/// quorum.
+/// During a rolling restart, topics with three replicas can still be created. A topic is rejected only if its
+/// partitions would lack a quorum.
 #[test]
 fn unreachable_brokers_get_replicas_only_if_too_few_others_are_live() {
     let mut world = World::with(3, &[]);
@@ -208,7 +208,7 @@ fn unreachable_brokers_get_replicas_only_if_too_few_others_are_live() {
         partitions.iter().map(|at| at.replicas.iter().map(|replica| replica.node.0).collect()).collect()
     };
     assert!(nodes("two").iter().all(|replicas| !replicas.contains(&3)), "{:?}", nodes("two"));
-    assert!(nodes("three").iter().all(|replicas| replicas[2] == 3), "last, not the preferred leader");
+    assert!(nodes("three").iter().all(|replicas| replicas[2] == 3), "the unreachable broker must be the last replica, not the preferred leader");
     let mut world = World::with(3, &[]);
     world.builder.broker_reachable(NodeId(2), false);
     world.builder.broker_reachable(NodeId(3), false);
@@ -322,12 +322,12 @@ fn pipelined_requests_see_each_other_and_abandoned_ones_are_forgotten() {
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![name("a")]);
     let third = world.plan(|controller, context| controller.plan_delete_topics(&delete, 1, context));
     let fourth = world.plan(|controller, context| controller.plan_create_topics(&request, context));
-    assert_eq!(fourth.response.topics[0].error_code, 0, "deleted in between");
+    assert_eq!(fourth.response.topics[0].error_code, 0, "the topic was deleted in between, so it can be created again");
     let id = first.response.topics[0].topic_id;
     assert_ne!(fourth.response.topics[0].topic_id, id, "a re-created topic has a new id");
     world.commit(first);
     world.commit(third);
-    // Leadership is lost before the fourth is committed.
+    // Leadership is lost before the fourth plan is committed.
     world.controller = Controller::new(&world.state);
     assert!(world.state.topics().is_empty());
     let again = world.plan(|controller, context| controller.plan_create_topics(&request, context));
@@ -345,12 +345,12 @@ fn a_response_waits_for_leaders_and_fails_as_kafkas_does() {
     let mut response = world.commit(plan);
     assert!(!is_ready(world.builder.current(), &awaited[0]));
     world.builder.leader_changed(&awaited[0], 0, Term(1), NodeId(1));
-    assert!(!is_ready(world.builder.current(), &awaited[0]), "one partition of two");
+    assert!(!is_ready(world.builder.current(), &awaited[0]), "only one of the two partitions has a leader");
     world.builder.leader_changed(&awaited[0], 1, Term(1), NodeId(1));
     assert!(is_ready(world.builder.current(), &awaited[0]));
     assert!(
         is_ready(world.builder.current(), &Uuid::from_u128(77)),
-        "a topic that is gone is not waited for"
+        "a deleted topic counts as ready"
     );
     response.fail(ResponseError::RequestTimedOut);
     assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [7, 37]);
@@ -503,7 +503,7 @@ fn incremental_changes_of_a_topic() {
     assert_eq!(world.topic_configs("a")[list], "0:1,1:1");
     world.incremental(vec![alter(2, "a", &[(list, SUBTRACT, Some("0:1"))])]);
     assert_eq!(world.topic_configs("a")[list], "1:1");
-    assert_eq!(world.topic_configs("a")["cleanup.policy"], "delete", "appended to the default");
+    assert_eq!(world.topic_configs("a")["cleanup.policy"], "delete", "the value is appended to the default");
     let nothing =
         world.incremental(vec![alter(2, "a", &[("retention.ms", DELETE, None), ("no.such", DELETE, None)])]);
     assert_eq!(nothing[0].0, 0);
@@ -660,7 +660,7 @@ fn update_features_changes_feature_levels() {
     assert_eq!(told(&world), (0, 2), "the administrator's level is kept");
     assert!(update(&mut world, NAME, 1, 2, false).1.contains("Can't downgrade to a newer version"));
     assert_eq!(update(&mut world, NAME, 2, 1, false).0, 0);
-    assert_eq!(told(&world), (2, 3), "the epoch never goes back");
+    assert_eq!(told(&world), (2, 3), "the features epoch never decreases");
     // An older node joins before any transaction has been used.
     let older = world.plan(|controller, _| controller.plan_fewer_features(1));
     world.commit(older);

@@ -1,7 +1,7 @@
 //! Plans the creation, renewal and expiry of delegation tokens.
 //!
-//! Times come from the node that received the client's request. An expired token cannot be used to
-//! authenticate even while it is still stored, and it is removed when the next token is created.
+//! Timestamps come from the node that received the client's request. An expired token remains stored until
+//! the next token is created, but cannot be used to authenticate.
 
 use chronik_security::sasl::delegation::Token;
 use kafka_protocol::error::ResponseError;
@@ -17,7 +17,7 @@ const TOKENS_MAX: usize = 20_000;
 const TOKENS_OF_USER_MAX: usize = 2_000;
 
 impl Controller {
-    /// CreateDelegationToken, RenewDelegationToken and ExpireDelegationToken.
+    /// Plans CreateDelegationToken, RenewDelegationToken and ExpireDelegationToken.
     pub fn plan_token(
         &mut self,
         change: &TokenChange,

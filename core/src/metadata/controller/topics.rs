@@ -89,8 +89,9 @@ impl Controller {
         self.finish_request(commands, response, awaited, context.request)
     }
 
-    /// Creates the nonexistent topics listed in a Metadata request to any node. The response has the error
-    /// for each topic that cannot be created. A topic that has been created in the meantime is not an error.
+    /// Creates the topics in a Metadata request that do not exist yet. Any node may have received that
+    /// request. The response has the error for each topic that cannot be created. A topic that has been
+    /// created in the meantime is not an error.
     pub fn plan_auto_creation(
         &mut self,
         names: &[&str],
@@ -183,8 +184,8 @@ fn plan_topic(
             format!("Topic '{name}' collides with existing topic: {other}"),
         ));
     }
-    // The broker stores state in internal topics, so a client that creates one gets the topic that the broker
-    // would have created.
+    // The broker stores its own state in internal topics. If a client creates one, the topic therefore gets
+    // the broker's configs instead of the requested ones.
     if is_internal(name) {
         return plan_internal(topic, draft, context);
     }

@@ -16,7 +16,7 @@ use super::{AdminResponse, Controller, Plan, PlanContext, RowError};
 use crate::metadata::command::Command;
 use crate::metadata::security::{CREDENTIALS_MAX, PasswordChange, UserResult};
 
-/// The result of a user's changes.
+/// Builds the result of one user's credential changes.
 #[must_use]
 pub fn result_of(user: &str, outcome: Result<(), RowError>) -> UserResult {
     let (code, message) = match outcome {
@@ -27,7 +27,7 @@ pub fn result_of(user: &str, outcome: Result<(), RowError>) -> UserResult {
 }
 
 impl Controller {
-    /// AlterUserScramCredentials.
+    /// Plans AlterUserScramCredentials.
     pub fn plan_passwords(
         &mut self,
         changes: &[PasswordChange],
@@ -74,7 +74,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Plans AlterClientQuotas. The changes to one entity are applied either all or none.
+    /// Plans AlterClientQuotas. The changes to one entity are applied atomically.
     pub fn plan_quotas(
         &mut self,
         request: &AlterClientQuotasRequest,

@@ -1,5 +1,5 @@
-//! Encodes the requests and replies exchanged between shard 0 of two nodes: the bodies of `PeerMessage::Ask`
-//! and `::Answer`.
+//! Encodes the requests and replies that shard 0 of one node exchanges with shard 0 of another node. They are
+//! the bodies of `PeerMessage::Ask` and `::Answer`.
 //!
 //! Layout: the header length (u32, little-endian), the header in JSON, and optionally a message in Kafka's
 //! encoding, whose API key and version are in the header. The header also contains the version of this
@@ -19,7 +19,7 @@ use super::security::{PasswordChange, TokenChange, UserResult};
 use super::state::Broker;
 use crate::config::endpoint::Endpoint;
 
-/// The newest version that this build reads, and the one it writes.
+/// The format version that this build writes, and the newest version that it reads.
 const FORMAT_VERSION: u32 = 1;
 
 /// An error decoding a message body.
@@ -29,7 +29,8 @@ pub enum ForwardError {
     #[error("the body ends within its header")]
     Short,
     /// Written by a newer chronik.
-    #[error("a body of version {0}, this chronik reads up to {FORMAT_VERSION}: upgrade this node")]
+    #[error("the message body has version {0}, but this chronik reads only versions up to {FORMAT_VERSION}: \
+         upgrade this node")]
     Newer(u32),
     /// The header is invalid.
     #[error("the header cannot be decoded: {0}")]
@@ -56,8 +57,8 @@ pub enum Ask {
     },
     /// Requests the last index of the node's metadata log.
     LogEnd,
-    /// Requests that the node transfer leadership of those listed Raft groups that it leads. There is no
-    /// reply.
+    /// Requests leadership transfers. The receiver transfers each listed Raft group that it currently leads.
+    /// There is no reply.
     Transfer {
         /// The Raft groups, each with its intended leader.
         transfers: Vec<(RaftGroupId, NodeId)>,
@@ -85,10 +86,10 @@ pub enum Answer {
         /// Index of the last entry, whether or not it is committed.
         end: RaftIndex,
     },
-    /// The request succeeded or was rejected permanently.
+    /// The request has a final result: it either succeeded or was rejected.
     Done {
-        /// The last index of the metadata log at that time. The sender waits until it has applied this index,
-        /// so that it reads its own writes.
+        /// The last index of the metadata log when the request completed. The requesting node waits until it
+        /// has applied this index, so that it reads its own writes.
         index: RaftIndex,
         /// The controller's reply.
         reply: ControllerReply,
@@ -126,7 +127,8 @@ enum AskHead {
         id: RequestId,
         timeout_ms: u32,
         request: RequestHead,
-        /// Older nodes omit this field and ignore it when reading, so they apply no quota.
+        /// The client whose quota applies. Older nodes neither write nor read this field, so they apply no
+        /// quota.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         mutator: Option<Mutator>,
     },
@@ -435,9 +437,9 @@ fn reply_of(head: ReplyHead, message: &mut Bytes) -> Result<ControllerReply, For
 
 /// Appends a message in Kafka's encoding and returns its API key and version.
 fn put<T: Encodable>(message: &T, kind: (i16, i16), out: &mut BytesMut) -> (i16, i16) {
-    // The version in the table can represent every field of an older request and of the controller's
-    // response.
-    message.encode(out, kind.1).expect("every field fits the version of the table");
+    // Encoding cannot fail, because the API versions in the constants above can represent every field of an
+    // older request and of the controller's response.
+    message.encode(out, kind.1).expect("the forwarded API version can represent every field");
     kind
 }
 

@@ -1,9 +1,9 @@
 //! Replica assignment for new partitions: chooses the brokers and the shard on each broker. Pure.
 //!
-//! A replica is on shard `group id % shard count` of its broker, so choosing the Raft group id chooses the
-//! shard. Each choice picks the least loaded candidate. Load is compared first by partitions of the same
-//! topic, so that one large topic is balanced on its own, and then by partitions of the whole cluster, so
-//! that many small topics are balanced too.
+//! A replica is on shard `group id % shard count` of its broker, so the choice of the Raft group id
+//! determines the shard. Brokers and shards are both chosen by lowest load. Load is measured first by the
+//! partitions of the same topic, so that one large topic is balanced on its own. Ties are broken by the
+//! partitions of the whole cluster, so that many small topics are balanced too.
 //!
 //! Invariants: replicas are in different racks as long as unused racks remain, and Raft group ids only
 //! increase.
@@ -53,12 +53,13 @@ struct NodeLoad {
     shards: Vec<Count>,
 }
 
-/// Preferred leaders and replicas on each broker and shard, of one topic or of the cluster.
+/// The numbers of preferred leaders and of replicas on each broker and shard, for one topic or for the whole
+/// cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
     nodes: BTreeMap<NodeId, NodeLoad>,
-    /// Number of partitions for each pair of first and second replica. The second takes over when the first
-    /// fails.
+    /// Number of partitions for each pair of brokers that hold the first and the second replica. The second
+    /// replica becomes the leader when the first fails.
     successions: BTreeMap<(NodeId, NodeId), u32>,
 }
 
@@ -103,8 +104,8 @@ impl Load {
         self.nodes.get(&node).map(|load| load.total).unwrap_or_default()
     }
 
-    /// Returns the number of leaders on the first node's shard for `group`, and the total number of replicas
-    /// on that group's shard of each node.
+    /// Returns the load on the shards that would host `group`. Leaders are counted only on the first of
+    /// `nodes`, and replicas are summed over all of them.
     fn on_shards(&self, nodes: &[NodeId], group: RaftGroupId) -> Count {
         let on_shard = |node: &NodeId| {
             let shards = &self.nodes.get(node)?.shards;
@@ -127,8 +128,8 @@ pub struct Assigner {
     /// The cluster's load, including this topic.
     cluster: Load,
     topic: Load,
-    /// The preferred leader among equally loaded brokers. This is the active controller, which is the first
-    /// to learn of a new partition.
+    /// The broker that becomes the preferred leader if several have the same load. It is the active
+    /// controller, because that node is the first to learn of a new partition.
     tie_breaker: NodeId,
 }
 
@@ -169,7 +170,8 @@ impl Assigner {
             racks.insert(follower.rack.as_deref());
             chosen.push(follower.node);
         }
-        // Vary the second replica, so that a failed broker's leaderships spread over all other brokers.
+        // Vary the second replica, so that when a broker fails, the leadership of its partitions is spread
+        // over all other brokers.
         let rarest = |node: &NodeId| {
             (self.topic.succession(leader.node, *node), self.cluster.succession(leader.node, *node))
         };
@@ -177,7 +179,8 @@ impl Assigner {
         Some(chosen)
     }
 
-    /// Chooses the group id, `next` or above, that puts a partition on the least loaded shards of its brokers.
+    /// Chooses the Raft group id that puts a partition on the least loaded shards of its brokers. The id is
+    /// at least `next`.
     #[must_use]
     pub fn group(&self, nodes: &[NodeId], next: RaftGroupId) -> RaftGroupId {
         let shards =

@@ -1,4 +1,4 @@
-//! Balance of new partitions over brokers, shards and racks.
+//! Tests that new partitions are balanced over brokers, shards and racks.
 
 use chronik_wal::types::PeerId;
 use proptest::prelude::*;
@@ -48,25 +48,25 @@ fn spread(counts: impl Iterator<Item = u32> + Clone) -> u32 {
     counts.clone().max().unwrap() - counts.min().unwrap()
 }
 
-/// Asserts that brokers lead equally many partitions, and that no shard leads more than 1.25 times its share
-/// plus one.
+/// Asserts that the leader counts of the brokers differ by at most one, and that no shard leads more than
+/// 1.25 times the average per shard, plus one.
 fn assert_leaders_even(load: &Load, partitions: usize) {
     assert!(spread(load.nodes.values().map(|node| node.total.leaders)) <= 1, "{load:?}");
     for node in load.nodes.values() {
         let share = partitions as f64 / (load.nodes.len() * node.shards.len()) as f64;
         let most = node.shards.iter().map(|shard| shard.leaders).max().unwrap();
-        assert!(f64::from(most) <= 1.25 * share + 1.0, "{most} with a share of {share}: {load:?}");
+        assert!(f64::from(most) <= 1.25 * share + 1.0, "a shard leads {most} partitions, but the average is {share}: {load:?}");
     }
 }
 
-/// Asserts that brokers have about equally many replicas, and that no shard has more than 1.25 times its
-/// share plus three.
+/// Asserts that the brokers have about the same number of replicas, and that no shard has more than 1.25
+/// times the average per shard, plus three.
 fn assert_replicas_even(load: &Load, replicas: usize) {
     assert!(spread(load.nodes.values().map(|node| node.total.replicas)) <= 3, "{load:?}");
     for node in load.nodes.values() {
         let share = replicas as f64 / (load.nodes.len() * node.shards.len()) as f64;
         let most = node.shards.iter().map(|shard| shard.replicas).max().unwrap();
-        assert!(f64::from(most) <= 1.25 * share + 3.0, "{most} with a share of {share}: {load:?}");
+        assert!(f64::from(most) <= 1.25 * share + 3.0, "a shard has {most} replicas, but the average is {share}: {load:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Metadata, FindCoordinator and similar requests are served from the snapshot alone.
 //!
-//! Invariant: these responses never wait for the metadata quorum.
+//! Invariant: these requests never wait for the metadata quorum.
 
 mod builder;
 
@@ -59,7 +59,8 @@ pub struct PartitionView {
 }
 
 impl PartitionView {
-    /// Returns the target replicas, to which the leader moves the Raft group.
+    /// Returns the target replicas: the members that the Raft group will have once any reassignment is
+    /// complete.
     #[must_use]
     pub fn target(&self) -> Vec<Replica> {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
@@ -134,7 +135,7 @@ pub struct Snapshot {
     pub node: NodeId,
     /// Number of shards on this node.
     pub shard_count: u16,
-    /// The numbers of shards that other nodes had when they were last connected.
+    /// The shard count of each other node, as of its last connection.
     pub shard_counts: Arc<BTreeMap<NodeId, u16>>,
     /// The cluster id, once it has been assigned.
     pub cluster_id: Option<Arc<str>>,
@@ -148,7 +149,8 @@ pub struct Snapshot {
     pub draining: Arc<BTreeSet<NodeId>>,
     /// Brokers that are registered but unreachable. They are not listed to clients and get no new partitions.
     pub fenced: Arc<BTreeSet<NodeId>>,
-    /// The reply addresses of fresh nodes that are requesting to join.
+    /// The addresses of nodes that have no metadata yet and are requesting to join. Replies are sent to these
+    /// addresses.
     pub guests: Arc<BTreeMap<NodeId, Endpoint>>,
     /// The topics by name.
     pub topics: ChunkMap<Arc<str>, Arc<TopicView>>,
@@ -160,17 +162,19 @@ pub struct Snapshot {
     pub config: Arc<BrokerConfig>,
     /// Whether every node of the cluster can read the logs of compacted topics.
     pub compacts: bool,
-    /// Whether a partition log may have been compacted. If so, nodes without that feature are rejected.
+    /// Whether a partition log may have been compacted. If so, nodes that do not support compaction are
+    /// rejected.
     pub has_compacted: bool,
-    /// Whether transactions may exist. If so, nodes without that feature are rejected.
+    /// Whether transactions may exist. If so, nodes that do not support transactions are rejected.
     pub has_transactions: bool,
-    /// Whether users or ACLs may exist. If so, nodes without that feature are rejected.
+    /// Whether users or ACLs may exist. If so, nodes that do not support them are rejected.
     pub has_security: bool,
-    /// Whether consumer, share or streams groups may exist. If so, nodes without that feature are rejected.
+    /// Whether consumer, share or streams groups may exist. If so, nodes that do not support them are
+    /// rejected.
     pub has_groups: bool,
     /// The settings of consumer, share and streams groups.
     pub groups: Arc<GroupRules>,
-    /// Whether `write.caching` has been set. If so, nodes without that feature are rejected.
+    /// Whether `write.caching` has been set. If so, nodes that do not support write caching are rejected.
     pub has_write_caching: bool,
     /// Users, ACLs, tokens and quotas.
     pub security: Arc<SecurityState>,
@@ -208,8 +212,9 @@ impl Snapshot {
         self.topic_by_id(topic)?.partition(number)
     }
 
-    /// Returns the index and view of the partition of `__consumer_offsets` for a group id, or of
-    /// `__transaction_state` for a transactional id. Returns `None` if the topic does not exist yet.
+    /// Returns the index and view of the partition that hosts the coordinator for `key`. The topic is
+    /// `__consumer_offsets` for a group id and `__transaction_state` for a transactional id. Returns `None`
+    /// if the topic does not exist yet.
     #[must_use]
     pub fn coordinator_partition(&self, topic: &str, key: &str) -> Option<(i32, &PartitionView)> {
         let topic = self.topic(topic)?;

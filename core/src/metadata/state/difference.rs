@@ -1,5 +1,5 @@
-//! Computes the changes between two states, for the shards, when a Raft snapshot has replaced the log entries
-//! between them.
+//! Computes the changes between two metadata states. When a Raft snapshot replaces the log entries between
+//! the states, the shards get these changes instead.
 
 use std::sync::Arc;
 

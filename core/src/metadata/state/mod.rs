@@ -37,8 +37,8 @@ pub(super) use replicas::same_members;
 /// requests in that time.
 pub const REQUESTS_KEPT_MAX: usize = 1024;
 
-/// Number of removed brokers remembered. Few brokers are removed, and a removed broker that is restarted is
-/// restarted within days.
+/// Number of removed brokers that are remembered. This is enough because brokers are rarely removed, and if a
+/// removed broker is started again, that happens within days.
 pub const DEPARTED_KEPT_MAX: usize = 256;
 
 /// A command that is inconsistent with the state. It occurs only if a leader planned on an incorrect state,
@@ -50,10 +50,10 @@ pub struct Conflict(pub String);
 /// A registered broker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Broker {
-    /// Its data directory.
+    /// The id of the broker's data directory.
     #[serde(with = "uuid_text")]
     pub directory: Uuid,
-    /// Generated at each start of the broker.
+    /// An id that the broker generates at each start.
     #[serde(with = "uuid_text")]
     pub incarnation: Uuid,
     /// Its rack.
@@ -107,12 +107,14 @@ pub struct Partition {
     /// The replicas added since the last completed reassignment. They join the Raft group without a vote at
     /// first.
     pub adding: Arc<[Replica]>,
-    /// The replicas being removed. A replica that is also in `adding` was cancelled before it had joined.
+    /// The replicas being removed. If a replica is also in `adding`, its addition was cancelled before it
+    /// completed.
     pub removing: Arc<[Replica]>,
-    /// Index of the Raft entry that made the replicas not in `adding` the members of the Raft group; 0 for
-    /// the founding members or if unknown.
+    /// Index of the Raft entry that established the base membership, which is `replicas` without `adding`. It
+    /// is 0 if these are the Raft group's founding members or if the index is unknown.
     pub base_index: RaftIndex,
-    /// The members as of `base_index`, if some of them are no longer in `replicas`; otherwise empty.
+    /// The base membership as of `base_index`. It is stored only if some of those members are missing from
+    /// `replicas`, and is empty otherwise.
     pub base: Arc<[Replica]>,
     /// The replica that campaigns first when the partition is created.
     pub first_leader: NodeId,
@@ -135,7 +137,7 @@ pub enum Change {
     TopicCreated(Arc<Topic>),
     /// A topic was deleted, and its Raft groups and files must be removed.
     TopicDeleted(Arc<Topic>),
-    /// Partitions were added, starting at this index.
+    /// Partitions were added. The number is the index of the first new partition.
     PartitionsAdded(Arc<Topic>, i32),
     /// A reassignment of this partition has started or completed.
     ReplicasPlaced(Arc<Topic>, i32),
@@ -201,8 +203,8 @@ pub(super) struct AnsweredRequests {
 }
 
 impl MetadataState {
-    /// Creates the state of a node whose Raft group 0 has just been created. Only the group's members are
-    /// known.
+    /// Creates the state of a node that has just created its replica of Raft group 0, the metadata quorum.
+    /// The state contains only the quorum's members.
     #[must_use]
     pub fn of_members(replicas: MetadataReplicas) -> Self {
         let mut state = Self { metadata_replicas: Arc::new(replicas), ..Self::default() };
@@ -240,8 +242,8 @@ impl MetadataState {
         self.departed.iter().filter(|departed| !self.is_member(&departed.directory))
     }
 
-    /// Returns the removed brokers that are still in the metadata quorum, which may need their votes until
-    /// they have left.
+    /// Returns the removed brokers that are still in the metadata quorum. The quorum may need their votes
+    /// until they have left it.
     pub fn leaving(&self) -> impl Iterator<Item = &Departed> {
         self.departed.iter().filter(|departed| self.is_member(&departed.directory))
     }
@@ -280,7 +282,8 @@ impl MetadataState {
         self.topic_by_id(topic)?.partitions.get(usize::try_from(number).ok()?)
     }
 
-    /// Returns a different topic whose name collides with `name`.
+    /// Returns the name of another topic that collides with `name`, because the two differ only in '.' and
+    /// '_'.
     #[must_use]
     pub fn colliding_topic(&self, name: &str) -> Option<&Arc<str>> {
         self.collisions.get(&collision_key(name)?).filter(|other| &***other != name)

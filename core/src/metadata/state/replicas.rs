@@ -1,22 +1,23 @@
 //! Raft group membership: brokers, partition replicas and the members of the metadata quorum.
 //!
-//! A replica assignment is a target. The previous replicas stay listed until the leader has moved the Raft
-//! group to the target:
+//! A replica assignment only sets a target. The previous replicas stay listed until the leader has changed
+//! the Raft membership to the target:
 //!
 //! ```text
 //! replicas   the target, followed by the replicas being removed
 //! adding     the replicas added since the last completed reassignment
 //! removing   the replicas that are not in the target
 //! replicas - removing   the membership that the leader moves towards
-//! replicas - adding     a joining replica's initial configuration, as of the entry that established it
-//!                       (`base` instead, if one of these lost its log while it was being removed)
+//! replicas - adding     the base membership, which a joining replica uses as its initial configuration
+//!                       (stored in `base` if one of its members lost its log while it was being removed)
 //! ```
-//! A replica that is cancelled while joining stays in both `adding` and `removing` until the leader has
-//! removed it from Raft. It may already have a vote, and acknowledged records may depend on its disk.
+//! If the addition of a replica is cancelled, the replica stays in both `adding` and `removing` until the
+//! leader has removed it from the Raft group. It may already have a vote, and acknowledged records may depend
+//! on its disk.
 //!
-//! Invariants: a peer id is never reused, in any Raft group. A broker that returns with a different directory
-//! becomes a new peer in every Raft group (core/docs/safety.md, rule 8), within the command that registers
-//! it.
+//! Invariants: a peer id is never reused, in any Raft group. A broker that returns with a different data
+//! directory gets a new peer id in every Raft group (core/docs/safety.md, rule 8). The command that registers
+//! the broker also assigns these ids.
 
 use std::sync::Arc;
 
@@ -69,8 +70,8 @@ impl MetadataReplicas {
         self.replicas.iter().find(stays)
     }
 
-    /// Whether a member's log is lost, meaning that it is being removed and its node has rejoined with a
-    /// different directory (core/docs/safety.md, rule 8).
+    /// Whether a member's log is lost. That is the case if the member is being removed and its node has
+    /// rejoined with a different data directory (core/docs/safety.md, rule 8).
     #[must_use]
     pub fn is_lost(&self, replica: &MetadataReplica) -> bool {
         self.removing.contains(replica) && self.of_node(replica.node).is_some()
@@ -139,8 +140,8 @@ impl MetadataState {
         let before = self.brokers.get(&node).map(|known| known.directory);
         Arc::make_mut(&mut self.brokers).insert(node, broker);
         if self.is_departed(&directory) {
-            // This version's controller never registers a removed broker, but an older one that did not track
-            // removals may have.
+            // This version's controller never registers a removed broker. An older controller did not track
+            // removals and may have done so.
             Arc::make_mut(&mut self.departed).retain(|departed| departed.directory != directory);
         }
         self.admit(node, directory);
@@ -200,16 +201,19 @@ impl MetadataState {
         renewed
     }
 
-    /// Gives new peer ids to the node's replicas that are being removed, so that an empty replica cannot vote
-    /// under the id of the lost one. The new replica counts as joining, so no node treats it as a voter. The
-    /// lost replica stays in the Raft group until the leader removes it, because a joining replica that did
-    /// not know about it would compute different quorums than the other members.
+    /// Gives new peer ids to those replicas of the node that are being removed, so that an empty replica
+    /// cannot vote under the id of the lost one.
+    ///
+    /// The new replica counts as joining, so no node treats it as a voter. The lost replica stays in the base
+    /// membership until the leader removes it from the Raft group. Otherwise a joining replica would not know
+    /// about the lost one, and would compute different quorums than the other members.
     fn renew_leaving(&mut self, node: NodeId) -> Vec<(Arc<Topic>, i32)> {
         let mut leaving = Vec::new();
         for topic in self.topics.values() {
             for (number, partition) in (0i32..).zip(&topic.partitions) {
-                // Skip the partition if another replica on this node stays, since the node creates that one
-                // instead, or if there is no other member for the new replica to start from.
+                // Skip the partition in two cases. If the target has another replica on this node, the node
+                // creates that replica instead. If no other node is a member, the new replica would have no
+                // log to copy.
                 let stays = partition.target().iter().any(|replica| replica.node == node);
                 let has_others = partition.base().iter().any(|replica| replica.node != node);
                 let is_made = !stays && has_others;

@@ -27,8 +27,8 @@ fn ids_are_never_used_twice_even_after_a_delete() {
     let mut state = MetadataState::default();
     state.apply(&create(1, "a", 1, 1)).unwrap();
     state.apply(&Command::DeleteTopic { id: Uuid::from_u128(1) }).unwrap();
-    assert!(state.apply(&create(2, "a", 1, 2)).is_err(), "group used before");
-    assert!(state.apply(&create(2, "a", 2, 1)).is_err(), "peer used before");
+    assert!(state.apply(&create(2, "a", 1, 2)).is_err(), "a Raft group id must not be reused");
+    assert!(state.apply(&create(2, "a", 2, 1)).is_err(), "a peer id must not be reused");
     state.apply(&create(2, "a", 2, 2)).unwrap();
     assert_eq!(state.next_ids(), (RaftGroupId(3), PeerId(3)));
     assert_eq!(state.topic("a").unwrap().id, Uuid::from_u128(2));
@@ -195,7 +195,7 @@ fn replicas(of: &[(i32, u64)]) -> Vec<Replica> {
     of.iter().map(|(node, peer)| Replica { node: NodeId(*node), peer: PeerId(*peer) }).collect()
 }
 
-/// One topic of one partition on nodes 1 and 2, as peers 1 and 2.
+/// Creates one topic with one partition, whose replicas are peer 1 on node 1 and peer 2 on node 2.
 fn placed_on_two() -> (MetadataState, Uuid) {
     let mut state = MetadataState::default();
     let id = Uuid::from_u128(1);
@@ -234,7 +234,7 @@ fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
         .unwrap();
     let now = partition(&state);
     assert_eq!((&*now.replicas, now.is_reassigning()), (&target[..], false));
-    assert_eq!(now.base_index, RaftIndex(7), "the index at which they became the members");
+    assert_eq!(now.base_index, RaftIndex(7), "the base index is the index at which the target membership was reached");
     assert_eq!(partition(&image::decode(&image::encode(&state)).unwrap()).base_index, RaftIndex(7));
     let untold = br#"{"version":1,"command":{"type":"complete_placement","id":"00000000-0000-0000-0000-000000000001","partition":0,"replicas":[]}}"#;
     let untold = command::decode(untold).unwrap();
@@ -311,10 +311,10 @@ fn every_broker_becomes_a_member_of_the_metadata_group() {
     assert!(state.apply(&Command::CompleteMetadataPlacement { replicas: vec![first] }).is_err());
     assert_eq!(state.metadata_replicas().base(), [first, second]);
     state.apply(&register(2, 22)).unwrap();
-    assert!(state.metadata_replicas().is_complete(), "another start of the same node");
+    assert!(state.metadata_replicas().is_complete(), "a restart of the same node must not change the membership");
     state.apply(&Command::UnregisterBroker { node: NodeId(1) }).unwrap();
     assert_eq!(state.metadata_replicas().target(), [second]);
-    assert!(state.apply(&Command::UnregisterBroker { node: NodeId(2) }).is_err(), "the last one stays");
+    assert!(state.apply(&Command::UnregisterBroker { node: NodeId(2) }).is_err(), "the last broker cannot be unregistered");
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn a_new_directory_gives_a_node_new_peer_ids_in_every_raft_group() {
         .apply(&Command::CreateTopic { id, name: "a".to_owned(), configs: ConfigMap::new(), partitions })
         .unwrap();
     let Ok(Change::BrokerReturned(NodeId(2), renewed)) = state.apply(&register(2, 99)) else {
-        panic!("a broker with another directory")
+        panic!("expected BrokerReturned for a broker with a new directory")
     };
     let numbers: Vec<i32> = renewed.iter().map(|(_, number)| *number).collect();
     assert_eq!(numbers, [0, 2]);
@@ -406,7 +406,7 @@ fn the_base_membership_keeps_a_replica_that_lost_its_log_during_removal() {
         assert_eq!(members(&state), original);
         assert!(
             partition(&state).removing.iter().all(|replica| replica.peer.0 > 8),
-            "never under its old id"
+            "the new replica must not use the old peer id"
         );
     }
     let bytes = image::encode(&state);
@@ -418,7 +418,8 @@ fn the_base_membership_keeps_a_replica_that_lost_its_log_during_removal() {
     assert_eq!((partition(&state).base(), image::encode(&state)[8]), (reached, 1));
 }
 
-/// A chronik that knows only version 1 can read an image as long as no information would be lost.
+/// The image stays at version 1, which an older chronik can read, unless it contains information that needs a
+/// newer version.
 #[test]
 fn a_drain_mark_is_stored_in_the_image_and_removed_with_the_broker() {
     let mut state = MetadataState::default();

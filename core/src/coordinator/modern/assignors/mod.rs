@@ -1,8 +1,8 @@
-//! Partition assignors. They are pure functions in which topics and members are list indexes.
+//! Partition assignors. They are pure functions that identify topics and members by list index.
 //!
-//! `range` produces the same result as Kafka's. Kafka's other assignors break ties by hash map order, so ours
-//! are equally balanced and move no more partitions, but may pick different members. `tasks` contains the
-//! assignor for streams groups.
+//! `range` produces the same result as Kafka's range assignor. Kafka's other assignors break ties by hash map
+//! order, so chronik's may pick different members. Their results are as balanced as Kafka's, and move no more
+//! partitions. `tasks` contains the assignor for streams groups.
 
 mod tasks;
 
@@ -32,8 +32,8 @@ pub struct Subscriber {
 pub enum Assignor {
     /// Gives every member the same number of partitions and moves as few as possible.
     Uniform,
-    /// Splits each topic into contiguous ranges, so that topics of equal size have the same partition numbers
-    /// on the same member.
+    /// Splits each topic into contiguous ranges. If topics have the same partition count, a member gets the
+    /// same partition numbers in each of them.
     Range,
     /// For share groups. Like `Uniform`, but assigns a partition to several members if some members would
     /// otherwise get none.
@@ -98,7 +98,7 @@ impl Sharing<'_> {
         }
     }
 
-    /// Returns the member's previous partitions of these topics that still exist.
+    /// Returns the partitions of these topics that the member had before and that still exist.
     fn had_of(&self, member: usize, topics: &[usize]) -> Vec<Slot> {
         let had = self.members[member].had.iter().copied();
         had.filter(|(topic, number)| topics.binary_search(topic).is_ok() && *number < self.counts[*topic])
@@ -131,7 +131,8 @@ impl Sharing<'_> {
                 hand.extend(free.remove(at));
             }
         }
-        // The remaining partitions were already held by every member below its quota.
+        // A partition is left over if every member below its quota already holds it. Assign it to the least
+        // loaded member that does not hold it.
         for slot in free {
             let without = hands.iter_mut().map(|(_, hand)| hand).filter(|hand| !hand.contains(&slot));
             if let Some(hand) = without.min_by_key(|hand| hand.len()) {
@@ -206,7 +207,8 @@ fn level_topic(owners: &mut [Option<usize>], readers: &[usize], loads: &mut [usi
     moved
 }
 
-/// Returns the quota of the member at index `place`. The first members get the remainder of the division.
+/// Returns the quota of the member at index `place`. If the partitions do not divide evenly, the first
+/// members get one more each.
 fn share(total: usize, member_count: usize, place: usize) -> usize {
     total / member_count + usize::from(place < total % member_count)
 }

@@ -1,7 +1,7 @@
-//! The `sticky` assignor for streams groups. A task stays with the member that has its state, as long as the
-//! load stays balanced. Pure.
+//! The `sticky` assignor for streams groups. A task stays with the member that holds the task's state, as
+//! long as the load stays balanced. Pure.
 //!
-//! Invariant: no process holds the same task twice, in any combination of roles.
+//! Invariant: no process holds the same task twice, whether as active or as standby.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,8 +73,8 @@ impl Floor {
         floor
     }
 
-    /// Assigns tasks to their previous holders while those are below their quota, and the rest to the least
-    /// loaded workers.
+    /// Assigns each task to a worker that held it before, if that worker is below its quota. The remaining
+    /// tasks go to the least loaded workers.
     fn hand_out(&mut self, mut tasks: Vec<Slot>, formers: &[BTreeMap<Slot, Vec<usize>>], role: Role) {
         let everybody = 0..self.workers.len();
         let total = tasks.len() + everybody.clone().map(|one| self.load(one)).sum::<usize>();

@@ -1,6 +1,6 @@
 //! RE2's named character classes, as sets of the ASCII characters that a topic name can have. Pure.
 
-/// A set of ASCII characters: bit n stands for the character n.
+/// A set of ASCII characters: bit n stands for the character with code n.
 pub(super) type Set = u128;
 
 const DIGITS: Set = range('0' as u32, '9' as u32);
@@ -39,12 +39,12 @@ pub(super) fn folding_range(low: u32, high: u32) -> Set {
     range(low, high) | also(0x212a, b'k') | also(0x17f, b's')
 }
 
-/// The set with both cases of its letters.
+/// Returns the set with both the upper and the lower case of each of its letters.
 pub(super) fn fold(set: Set) -> Set {
     set | (set & UPPER) << 32 | (set & LOWER) >> 32
 }
 
-/// `\d`, `\s` or `\w`.
+/// Returns the set for `\d`, `\s` or `\w`.
 pub(super) fn perl(letter: char) -> Option<Set> {
     match letter {
         'd' => posix("digit"),
@@ -54,7 +54,7 @@ pub(super) fn perl(letter: char) -> Option<Set> {
     }
 }
 
-/// `[:name:]`.
+/// Returns the set for `[:name:]`.
 pub(super) fn posix(name: &str) -> Option<Set> {
     Some(match name {
         "alnum" => LETTERS | DIGITS,
@@ -71,7 +71,7 @@ pub(super) fn posix(name: &str) -> Option<Set> {
     })
 }
 
-/// `\p{name}`.
+/// Returns the set for `\p{name}`.
 pub(super) fn unicode(name: &str) -> Option<Set> {
     Some(match name {
         "Any" => Set::MAX,

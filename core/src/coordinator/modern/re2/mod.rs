@@ -1,7 +1,9 @@
-//! Translates the syntax of RE2/J, which Kafka matches subscriptions with, into that of the `regex` crate. Pure.
+//! Translates regular expressions from the syntax of RE2/J, which Kafka uses for subscriptions, into the
+//! syntax of the `regex` crate. Pure.
 //!
-//! The two differ in classes, braces, escapes and flags, so text replacement is not enough. Topic names are ASCII
-//! and one line long: each literal and class becomes a set of ASCII characters, and of the flags only `i` matters.
+//! The two syntaxes differ in character classes, braces, escapes and flags, so text replacement is not
+//! enough. Topic names are ASCII and contain no line breaks. Each literal and class therefore becomes a set
+//! of ASCII characters, and `i` is the only flag that matters.
 //!
 //! Invariant: the result matches whole names, and has no flags and no capturing groups.
 
@@ -14,9 +16,10 @@ use self::classes::Set;
 
 /// RE2's limit for the counts in `{n,m}`.
 const REPEAT_MAX: u32 = 1_000;
-/// The `regex` crate's own limit is 250 levels, of which a group takes up to four.
+/// Maximum nesting depth of groups. The `regex` crate allows 250 nesting levels, and one group uses up to
+/// four of them.
 const DEPTH_MAX: usize = 60;
-/// Limits the translation time, because translation runs on the shard.
+/// Maximum length of a pattern. It limits the time for translation, which runs on the shard.
 const PATTERN_BYTES_MAX: usize = 64 << 10;
 
 type Parsed<T> = Result<T, &'static str>;
@@ -41,13 +44,14 @@ struct Parser<'a> {
     rest: &'a str,
     out: String,
     ignores_case: bool,
-    /// For each open group: where it begins in `out`, and `ignores_case` before it.
+    /// For each open group, its start position in `out` and the value of `ignores_case` before the group.
     groups: Vec<(usize, bool)>,
     names: BTreeSet<&'a str>,
     /// Position in `out` of the item that an operator would repeat, and whether that item is already
     /// repeated.
     item: Option<(usize, bool)>,
-    /// An operator must not follow here.
+    /// Whether a repetition operator is invalid at this position, for example directly after another
+    /// operator.
     is_after_operator: bool,
 }
 
@@ -129,7 +133,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Case is folded before a class is negated.
+    /// Applies case folding and negation to a named class, in that order.
     fn named(&self, set: Set, is_negated: bool) -> Set {
         let set = if self.ignores_case { classes::fold(set) } else { set };
         if is_negated { !set } else { set }
@@ -145,7 +149,7 @@ impl<'a> Parser<'a> {
             self.out.push(')');
         }
         self.out.push_str(operator);
-        // A lazy operator matches the same whole names.
+        // Drop the lazy modifier, which makes no difference when the whole name must match.
         self.eat("?");
         (self.item, self.is_after_operator) = (Some((start, true)), true);
         Ok(())
@@ -325,13 +329,13 @@ mod tests {
     fn patterns_match_as_in_re2j() {
         for row in include_str!("cases.tsv").lines() {
             let [pattern, valid, matched, unmatched] = row.split('\t').collect::<Vec<_>>()[..] else {
-                panic!("four columns: {row}")
+                panic!("the row must have four columns: {row}")
             };
             let compiled = compile(pattern);
             assert_eq!(compiled.is_ok(), valid == "yes", "{pattern}: {compiled:?}");
             if let Ok(regex) = compiled {
-                assert!(regex.is_match(matched.as_bytes()), "{pattern} matches {matched}");
-                assert!(!regex.is_match(unmatched.as_bytes()), "{pattern} does not match {unmatched}");
+                assert!(regex.is_match(matched.as_bytes()), "{pattern} must match {matched}");
+                assert!(!regex.is_match(unmatched.as_bytes()), "{pattern} must not match {unmatched}");
             }
         }
     }

@@ -1,5 +1,5 @@
 //! The record value schemas of Kafka's group coordinator. Target assignments and topologies reuse the
-//! protocol message types.
+//! protocol message types. The type numbers below are Kafka's record types.
 
 use bytes::Bytes;
 use chronik_net::codec::modern::{KeyValue, Partitions, TaskIds, TopicPartitions, UserEndpoint};
@@ -10,13 +10,13 @@ use uuid::Uuid;
 use crate::coordinator::Name;
 
 flexible! {
-    /// Type 3, where `beside` is the topics hash, and types 6, 12 and 20, where it is a timestamp.
+    /// An epoch record. In type 3, `beside` is the topics hash. In types 6, 12 and 20, it is a timestamp.
     struct Epoch {
         epoch: i32,
         0 => beside: i64,
     }
 
-    /// Types 11 and 17. Only type 17 has the tagged fields.
+    /// The epoch of a share group (type 11) or streams group (type 17). Only type 17 has the tagged fields.
     struct HashedEpoch {
         epoch: i32,
         hash: i64,
@@ -24,7 +24,7 @@ flexible! {
         1 => configs: Option<Vec<KeyValue>>,
     }
 
-    /// Type 5.
+    /// The metadata of a consumer group member (type 5).
     struct ConsumerProfile {
         instance_id: Option<Name>,
         rack_id: Option<Name>,
@@ -40,7 +40,7 @@ flexible! {
     /// Metadata of a member that uses the classic protocol.
     struct Classic {
         session_timeout_ms: i32,
-        /// At least one, in order of preference.
+        /// The supported protocols in order of preference. Never empty.
         protocols: Vec<Protocol>,
     }
 
@@ -50,7 +50,7 @@ flexible! {
         metadata: Bytes,
     }
 
-    /// Type 8.
+    /// The current assignment of a consumer group member (type 8).
     struct ConsumerCurrent {
         epoch: i32,
         previous_epoch: i32,
@@ -59,7 +59,7 @@ flexible! {
         revoking: Vec<Partitions<Uuid>>,
     }
 
-    /// Type 10.
+    /// The metadata of a share group member (type 10).
     struct ShareProfile {
         rack_id: Option<Name>,
         client_id: Name,
@@ -67,7 +67,7 @@ flexible! {
         topic_names: Vec<Name>,
     }
 
-    /// Type 14.
+    /// The current assignment of a share group member (type 14).
     struct ShareCurrent {
         epoch: i32,
         previous_epoch: i32,
@@ -75,7 +75,8 @@ flexible! {
         assigned: Vec<Partitions<Uuid>>,
     }
 
-    /// Type 15.
+    /// The topics whose share-partition states are being initialized, are ready or are being deleted (type
+    /// 15).
     struct SharedTopics {
         coming: Vec<TopicPartitions>,
         ready: Vec<TopicPartitions>,
@@ -88,14 +89,14 @@ flexible! {
         name: Name,
     }
 
-    /// Type 16.
+    /// The topics that a regular expression matches (type 16).
     struct Matches {
         topics: Vec<Name>,
         version: i64,
         wall_ms: i64,
     }
 
-    /// Type 19.
+    /// The metadata of a streams group member (type 19).
     struct StreamsProfile {
         instance_id: Option<Name>,
         rack_id: Option<Name>,
@@ -108,7 +109,7 @@ flexible! {
         client_tags: Vec<KeyValue>,
     }
 
-    /// Type 22.
+    /// The current assignment of a streams group member (type 22).
     struct StreamsCurrent {
         epoch: i32,
         previous_epoch: i32,

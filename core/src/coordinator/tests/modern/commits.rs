@@ -1,4 +1,4 @@
-//! The offsets of consumer groups.
+//! Tests of the offsets of consumer groups.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn an_older_epoch_may_commit_partitions_held_since_that_epoch() {
         assert_eq!(
             commit(&mut bench, version, member, epoch, partition),
             code,
-            "{member} at {epoch}, partition {partition}"
+            "member {member}, epoch {epoch}, partition {partition}"
         );
     }
     for (member, epoch, code) in [("a", new, 0), ("a", old, 0), ("a", new + 1, 113), ("b", new, 25)] {
@@ -45,7 +45,7 @@ fn an_older_epoch_may_commit_partitions_held_since_that_epoch() {
         );
     }
     bench.set_topic("t", 9, 7);
-    assert_eq!(bench.fetched("g"), -1, "another topic of the same name");
+    assert_eq!(bench.fetched("g"), -1, "a re-created topic must not have the old offset");
 }
 
 #[test]

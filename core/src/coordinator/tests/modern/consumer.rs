@@ -24,7 +24,7 @@ fn a_partition_moves_only_after_its_owner_revokes_it_across_failovers() {
         assert_eq!(
             (&bench.step(member, owned)[..], &*bench.group().state),
             (given, state),
-            "{member} has {owned:?}"
+            "after {member} reported that it owns {owned:?}"
         );
         bench.fail_over_rewritten();
     }
@@ -186,7 +186,7 @@ fn responses_wait_for_their_records_and_requests_can_be_retried() {
         assert_eq!(
             (bench.replies.len(), bench.in_flight.len()),
             (0, 1),
-            "the second writes nothing, and waits too"
+            "the second heartbeat appends nothing, but must also wait for the commit"
         );
         bench.log.extend(bench.in_flight[0].1.iter().filter(|_| was_committed).cloned());
         bench.fail_over();
@@ -194,7 +194,7 @@ fn responses_wait_for_their_records_and_requests_can_be_retried() {
             let Some(GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(answer))) =
                 bench.answer(call)
             else {
-                panic!("no answer")
+                panic!("no ConsumerGroupHeartbeat response")
             };
             assert_eq!(told(answer), Err(16));
         }
@@ -225,7 +225,8 @@ fn a_hundred_members_joining_together_need_two_target_assignments_and_three_hear
     }
 }
 
-/// A heartbeat that repeats its rebalance timeout has the same meaning but never takes the fast path.
+/// The regular path is forced by repeating the rebalance timeout in each heartbeat. That does not change the
+/// heartbeat's meaning, but rules out the fast path.
 #[test]
 fn fast_path_heartbeats_give_the_same_responses_and_records_as_the_regular_path() {
     use rand::{Rng, SeedableRng};

@@ -5,7 +5,7 @@ use crate::coordinator::tests::group_listing::{delete_codes, delete_request, des
 
 const KINDS: [&str; 4] = ["classic", "consumer", "share", "streams"];
 
-/// Joins or leaves one group of each modern kind. Each group is named after its kind.
+/// Makes a member join or leave one group of each modern kind. Each group is named after its kind.
 fn beat_all(bench: &mut Bench, member: &str, member_epoch: i32) {
     let consumer = ConsumerHeartbeat { group_id: "consumer".into(), ..beat(member, member_epoch, &[]) };
     let share = ShareHeartbeat {

@@ -18,7 +18,8 @@ fn join_owning(id: &str, owned: &[i32]) -> RequestKind {
     )
 }
 
-/// Creates a classic group with one member that owned `owned` when it joined and assigned itself `assigned`.
+/// Creates a classic group with one member. The member reports the partitions `owned` when it joins, and then
+/// assigns itself the partitions `assigned`.
 fn classic(owned: &[i32], assigned: &[i32], user_data: &[u8]) -> (Bench, String) {
     let mut bench = Bench::modern();
     let call = bench.send(3, join_owning("", owned));

@@ -1,4 +1,5 @@
-//! Consumer, share and streams groups. The group is `g`, and its topic `t` has six partitions.
+//! Tests of consumer, share and streams groups. They use the group `g` and the topic `t`, which has six
+//! partitions.
 
 mod assignors;
 mod commits;
@@ -85,8 +86,8 @@ impl Bench {
         told(ask!(self, ConsumerGroupHeartbeat, beat))
     }
 
-    /// Sends a heartbeat at the member's epoch with these owned partitions, or joins. Returns the assigned
-    /// partitions.
+    /// Sends a heartbeat that reports these owned partitions at the member's current epoch. A new member
+    /// joins the group. Returns the assigned partitions.
     fn step(&mut self, member: &str, owned: &[i32]) -> Vec<i32> {
         let epoch = self.epoch_of(member);
         self.say(beat(member, epoch, owned)).unwrap().1
@@ -100,8 +101,8 @@ impl Bench {
         ask!(self, ConsumerGroupDescribe, about_g()).groups.remove(0)
     }
 
-    /// Fails over twice: to a partition log that ends halfway through being rewritten, and to the rewritten
-    /// copy alone.
+    /// Fails over twice and checks that the group is unchanged. The first new coordinator loads the partition
+    /// log followed by half of its rewritten copy. The second loads only the rewritten copy.
     fn fail_over_rewritten(&mut self) {
         let (before, live) = (self.group(), self.coordinator.live_records().collect::<Vec<_>>());
         for log in [[&self.log, &live[..live.len() / 2]].concat(), live] {
@@ -111,7 +112,8 @@ impl Bench {
         }
     }
 
-    /// Checks that a coordinator loads the remaining records whichever byte of one record is corrupt.
+    /// Corrupts each byte of each record, one at a time, and checks that a coordinator still loads the other
+    /// records.
     fn survives_damage(&self) {
         let live: Vec<Record> = self.coordinator.live_records().collect();
         for record in &live {

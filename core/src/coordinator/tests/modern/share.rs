@@ -16,8 +16,8 @@ fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
     told(ask!(bench, ShareGroupHeartbeat, beat)).map(|(_, given)| given)
 }
 
-/// Advances the clock briefly and replies with `error` to the state changes requested from share
-/// coordinators.
+/// Advances the clock briefly, and replies with `error` to every state change request that was sent to a
+/// share coordinator. Returns those requests.
 fn serve(bench: &mut Bench, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
     bench.errands.clear();
     bench.advance(200);
@@ -66,8 +66,8 @@ fn states_are_created_before_assignment_and_deleted_before_the_group() {
     assert!(bench.answer(call).is_some() && bench.coordinator.live_records().count() == 0);
 }
 
-/// A heartbeat that repeats its topics never takes the fast path, and its response always includes the
-/// assignment.
+/// The regular path is forced by repeating the subscribed topics in each heartbeat. The response to such a
+/// heartbeat always includes the assignment.
 #[test]
 fn fast_path_heartbeats_give_the_same_partitions_and_records_as_the_regular_path() {
     use rand::{Rng, SeedableRng};

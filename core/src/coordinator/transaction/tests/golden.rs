@@ -48,7 +48,7 @@ fn records_are_encoded_as_in_kafka() {
     assert_eq!(TransactionValue::decode(&golden("ongoing-1")).unwrap(), newer);
 }
 
-/// Fields that Kafka does not have are stored in tagged fields that Kafka ignores.
+/// chronik's additional fields are stored as tagged fields, which Kafka ignores.
 #[test]
 fn records_round_trip_and_corruption_is_rejected() {
     let mut value = ongoing([3, 4]);
@@ -56,7 +56,7 @@ fn records_round_trip_and_corruption_is_rejected() {
     let bytes = value.encode();
     assert_eq!(TransactionValue::decode(&bytes).unwrap(), value);
     for length in 0..bytes.len() {
-        assert!(TransactionValue::decode(&bytes[..length]).is_err(), "cut at {length}");
+        assert!(TransactionValue::decode(&bytes[..length]).is_err(), "a record truncated to {length} bytes must not decode");
     }
     for at in 0..bytes.len() {
         let mut flipped = bytes.to_vec();

@@ -46,7 +46,7 @@ fn markers_are_retried_until_they_are_written() {
     bench.advance(1_100);
     assert_eq!(bench.orders.len(), 2, "the markers are resent after their replies were lost");
     bench.mark(ErrorCode::TransactionCoordinatorFenced);
-    assert_eq!(bench.state(), State::CompleteAbort, "a newer coordinator has written them");
+    assert_eq!(bench.state(), State::CompleteAbort, "a fenced marker counts as written by the newer coordinator");
 }
 
 #[test]
@@ -75,7 +75,8 @@ fn a_transaction_is_aborted_when_it_times_out() {
     assert_eq!(bench.state(), State::PrepareAbort);
     assert_eq!(bench.orders[0].producer, of(known.id, 1), "the epoch is bumped to fence delayed requests");
     bench.mark(ErrorCode::None);
-    // A version 2 client can continue: its abort is treated as a retry and returns the new epoch.
+    // A client with transaction version 2 can continue: its abort is treated as a retry and returns the new
+    // epoch.
     assert_eq!(bench.end(known, false, 2), TransactionAnswer::Producer(of(known.id, 1)));
     assert_eq!(bench.end(known, true, 2), TransactionAnswer::Refused(ErrorCode::InvalidTxnState));
     assert_eq!(bench.end(known, true, 1), TransactionAnswer::Refused(ErrorCode::ProducerFenced));
@@ -142,7 +143,7 @@ fn an_unused_transactional_id_expires() {
     bench.advance(9_000);
     assert_eq!(bench.state(), State::CompleteCommit);
     bench.advance(2_000);
-    assert!(bench.log.last().is_some_and(|record| record.value.is_none()), "a tombstone");
+    assert!(bench.log.last().is_some_and(|record| record.value.is_none()), "the last record must be a tombstone");
     let unknown = TransactionAnswer::Refused(ErrorCode::InvalidProducerIdMapping);
     assert_eq!((bench.begin(known, 1), bench.end(known, true, 1)), (unknown.clone(), unknown));
     bench.fail_over(2);

@@ -61,7 +61,7 @@ impl Bench {
         for record in &self.log {
             self.coordinator
                 .load(&record.key, record.value.as_deref())
-                .expect("what was written can be read");
+                .expect("the coordinator must be able to load its own records");
         }
         (self.orders, self.held) = (Vec::new(), Vec::new());
         self.coordinator.activate(epoch, self.now_ms, self.wall_ms());
@@ -121,14 +121,15 @@ impl Bench {
         Some(self.answers.remove(place).1)
     }
 
-    /// Sends a request and returns its response, advancing the clock until a queued request is rejected.
+    /// Sends a request and returns its response. If the request is queued, advances the clock until it is
+    /// rejected.
     pub(super) fn ask(&mut self, question: TransactionQuestion) -> TransactionAnswer {
         let call = self.send(ID, question);
         if let Some(answer) = self.answer(call) {
             return answer;
         }
         self.advance(1_000);
-        self.answer(call).expect("no request waits longer than this")
+        self.answer(call).expect("a queued request must get a response within one second")
     }
 
     pub(super) fn advance(&mut self, ms: u64) {

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Returns a bench that a client of this version has driven to `state`, and the client's producer id and
-/// epoch before EndTxn.
+/// Brings a transaction to `state`, as a client with this transaction version. Returns the bench, and the
+/// producer id and epoch that the client had before EndTxn.
 fn in_state(state: State, version: i16) -> (Bench, ProducerEpoch) {
     let mut bench = Bench::new();
     let TransactionAnswer::Producer(producer) = bench.init(None) else { panic!("no producer") };

@@ -78,7 +78,7 @@ impl Controller {
     }
 
     /// Plans AddRaftVoter, version 0. A broker joins the metadata quorum when it registers, so this request
-    /// only re-adds a broker that was removed from it.
+    /// is needed only to re-add a broker that was removed from the quorum.
     pub fn plan_voter(
         &mut self,
         request: &AddRaftVoterRequest,
@@ -105,8 +105,8 @@ impl Controller {
         self.finish(Vec::new(), response, Vec::new())
     }
 
-    /// Plans RemoveRaftVoter, version 0. Unlike in Kafka, a reachable broker must be drained first, because
-    /// without the metadata log it would miss changes to its replicas.
+    /// Plans RemoveRaftVoter, version 0. Unlike in Kafka, a reachable broker must be drained first. A removed
+    /// broker stops receiving the metadata log, so it would miss changes to its replicas.
     pub fn plan_voter_removal(
         &mut self,
         request: &RemoveRaftVoterRequest,
@@ -264,17 +264,19 @@ pub fn replica_count(state: &MetadataState, node: NodeId) -> usize {
     partitions.filter(|partition| partition.replicas.iter().any(|replica| replica.node == node)).count()
 }
 
-/// Returns the command for the drain mark that `cluster drain` sets, or `cluster add` clears, through a
-/// tagged field of the request.
+/// Returns the command that sets or clears a broker's drain mark, if a tagged field of the request calls for
+/// that. `cluster drain` sets the mark, and `cluster add` clears it.
 fn requested_mark(request: &AlterPartitionReassignmentsRequest, state: &MetadataState) -> Option<Command> {
     let (node, draining) = tags::decode_drain_mark(request.unknown_tagged_fields.get(&tags::DRAINING)?)?;
     let is_news = state.brokers().contains_key(&node) && state.draining().contains(&node) != draining;
     is_news.then_some(Command::MarkDraining { node, draining })
 }
 
-/// Returns the drain mark changes for a reassignment. A broker is marked as draining if an internal topic's
-/// replication factor is lowered by removing it, because the replica would otherwise be added back once no
-/// reassignment is running. A broker that gains a replica is unmarked.
+/// Returns the commands that change drain marks because of a reassignment.
+///
+/// If the reassignment lowers an internal topic's replication factor, each broker that loses its replica is
+/// marked as draining. Otherwise the controller would add the replica back once no reassignment is running. A
+/// broker that gains a replica is unmarked.
 fn marks_of(state: &MetadataState, command: &Command, is_called_off: bool) -> Vec<Command> {
     let Command::PlaceReplicas { id, partition, replicas } = command else { return Vec::new() };
     let Some(before) = state.partition(id, *partition).map(Partition::target) else { return Vec::new() };
@@ -362,8 +364,8 @@ fn check_nodes(nodes: &[NodeId], state: &MetadataState) -> Result<(), RowError> 
     Ok(())
 }
 
-/// Pairs each broker with its existing peer id or a new one. A replica that is being removed and is requested
-/// again keeps its id, because it retains its log, term and vote until the reassignment completes.
+/// Pairs each broker with its existing peer id or a new one. If a replica that is being removed is requested
+/// again, it keeps its id, because it retains its log, term and vote until the reassignment completes.
 fn numbered(nodes: &[NodeId], partition: &Partition, next: PeerId) -> Vec<Replica> {
     let mut next = next.0;
     let mut replicas = Vec::with_capacity(nodes.len());

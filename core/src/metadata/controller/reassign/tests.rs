@@ -90,7 +90,7 @@ fn a_cancelled_reassignment_restores_the_same_peers() {
     assert_eq!(
         nodes(&partition.removing),
         [4, 5],
-        "they may already be voters, so the leader must remove them"
+        "the cancelled replicas may already be voters, so the leader must remove them"
     );
     complete(&mut world);
     let none = Some("No partition reassignment is in progress.".to_owned());
@@ -199,10 +199,10 @@ fn voters_are_added_and_removed() {
     );
     let wrong = (104, "The given id \"nope\" doesn't match the cluster id \"\"".to_owned());
     assert_eq!(add_voter(&mut world, 7, directory, Some("nope")), wrong);
-    assert_eq!(add_voter(&mut world, 7, directory, None).0, 42, "it has never registered");
-    assert_eq!(remove_voter(&mut world, 4, Uuid::from_u128(5)).0, 127, "another directory");
+    assert_eq!(add_voter(&mut world, 7, directory, None).0, 42, "node 7 has never registered");
+    assert_eq!(remove_voter(&mut world, 4, Uuid::from_u128(5)).0, 127, "the directory id does not match");
     assert_eq!(remove_voter(&mut world, 9, directory).0, 127);
-    assert_eq!(remove_voter(&mut world, 1, directory).0, 42, "it holds a replica");
+    assert_eq!(remove_voter(&mut world, 1, directory).0, 42, "node 1 still holds a replica");
     let before = world.state.metadata_replicas().of_node(NodeId(4)).copied().unwrap();
     assert_eq!(remove_voter(&mut world, 4, directory).0, 0);
     assert!(world.state.metadata_replicas().of_node(NodeId(4)).is_none());
@@ -212,8 +212,8 @@ fn voters_are_added_and_removed() {
     assert!(after.peer > before.peer, "a peer id is never used again");
 }
 
-/// The report is for the previous assignment, which has the same target. Raft has since gained a member that
-/// only the current assignment removes.
+/// The leader's report is for the previous assignment, which has the same target as the current one. The Raft
+/// group has since gained a member, and only the current assignment removes that member.
 #[test]
 fn a_report_for_an_earlier_assignment_does_not_complete_the_current_one() {
     let mut world = world();

@@ -27,7 +27,8 @@ use crate::metadata::command::{
 use crate::metadata::groups::GroupRules;
 use crate::metadata::state::{Change, MetadataState, Partition, Topic};
 
-/// Maximum number of fresh nodes remembered. No more than this are expected to join at once.
+/// Maximum number of joining nodes whose addresses are remembered. No more nodes than this are expected to
+/// join at once.
 const GUESTS_MAX: usize = 64;
 
 /// Builds the snapshots. There is one per node, on shard 0.
@@ -37,7 +38,8 @@ pub struct SnapshotBuilder {
     dirty: bool,
     /// The config shared by all topics that have no overrides.
     plain_config: Arc<TopicConfig>,
-    /// Batch size limit that overrides all topic configs, because some nodes may not accept larger batches.
+    /// Upper limit on the batch size of every topic, whatever its config, because some nodes may not accept
+    /// larger batches.
     message_bytes_max: i32,
 }
 
@@ -89,7 +91,8 @@ impl SnapshotBuilder {
     }
 
     /// Replaces the view with a complete state, at startup or after a Raft snapshot of the metadata quorum is
-    /// installed. Known leaders of a newer term are kept if the topic id is the same.
+    /// installed. If the view has a newer leader for a partition than the state does, and the topic id is the
+    /// same, that leader is kept.
     pub fn reset(&mut self, state: &MetadataState) {
         self.dirty = true;
         self.working.cluster_id = state.cluster_id().cloned();
@@ -220,7 +223,7 @@ impl SnapshotBuilder {
         self.working.controller = Some(node);
     }
 
-    /// Records the address of a fresh node that is requesting to join.
+    /// Records the address of a node that has no metadata yet and is requesting to join.
     pub fn guest_known(&mut self, node: NodeId, raft: Endpoint) {
         let known = self.working.brokers.get(&node).and_then(|broker| broker.raft.as_ref());
         let guests = &self.working.guests;
@@ -262,8 +265,8 @@ impl SnapshotBuilder {
         view.partitions.get_mut(usize::try_from(number).ok()?)
     }
 
-    /// Updates the departures, keeping the existing `Arc` if they are unchanged, because the peer connections
-    /// are updated whenever the pointer changes.
+    /// Updates the list of removed nodes. The existing `Arc` is kept if the list is unchanged, because every
+    /// change of the pointer triggers an update of the peer connections.
     fn read_departures(&mut self, state: &MetadataState) {
         let departures = Departures {
             leaving: state.leaving().map(|departed| (departed.node, departed.clone())).collect(),
@@ -344,7 +347,7 @@ fn is_alone(state: &MetadataState) -> bool {
     state.brokers().len() <= 1
 }
 
-/// Number of nodes of the cluster. Founders count before they have registered.
+/// Returns the number of nodes in the cluster. The founding nodes count even before they have registered.
 fn members(state: &MetadataState) -> usize {
     state.metadata_replicas().target().len().max(state.brokers().len())
 }
@@ -355,7 +358,8 @@ fn resolve(overrides: &ConfigMap, layers: &BrokerLayers, message_bytes_max: i32)
     config
 }
 
-/// Builds a partition's view from the metadata log, keeping the leader known from events if it is newer.
+/// Builds a partition's view from the metadata log. If leadership events have reported a newer leader than
+/// the log records, that leader is kept.
 fn partition_view(partition: &Partition, known: Option<&PartitionView>) -> PartitionView {
     let recorded = partition.leader.map(|(term, node)| Leader { node, epoch: term.leader_epoch() });
     let by_event = known.filter(|view| {

@@ -51,8 +51,8 @@ fn the_leader_is_fenced_by_term_and_never_forgotten() {
     assert_eq!(world.leader("a"), None);
     let leader = |node, epoch| Some(Leader { node: NodeId(node), epoch: LeaderEpoch(epoch) });
     assert!(world.builder.leader_changed(&id, 0, Term(5), NodeId(2)));
-    assert!(!world.builder.leader_changed(&id, 0, Term(4), NodeId(3)), "an older term");
-    assert!(!world.builder.leader_changed(&id, 0, Term(5), NodeId(3)), "the same term has one leader");
+    assert!(!world.builder.leader_changed(&id, 0, Term(4), NodeId(3)), "a leader of an older term must be ignored");
+    assert!(!world.builder.leader_changed(&id, 0, Term(5), NodeId(3)), "a second leader of the same term must be ignored");
     assert!(!world.builder.leader_changed(&id, 1, Term(9), NodeId(3)), "no such partition");
     assert!(!world.builder.leader_changed(&Uuid::from_u128(2), 0, Term(9), NodeId(3)), "no such topic");
     assert_eq!(world.leader("a"), leader(2, 5));
@@ -68,7 +68,7 @@ fn the_leader_is_fenced_by_term_and_never_forgotten() {
     let changes = BTreeMap::from([("retention.ms".to_owned(), Some("7".to_owned()))]);
     world.apply(&Command::ChangeConfigs { scope: ConfigScope::Topic(id), changes });
     assert_eq!(world.leader("a"), leader(2, 5));
-    // A reset from a complete state does not restore one either.
+    // Resetting the builder from a complete state does not restore an older leader either.
     let state = world.state.clone();
     world.builder.reset(&state);
     assert_eq!(world.leader("a"), leader(2, 5));
@@ -89,7 +89,7 @@ fn the_isr_is_accepted_only_from_the_newest_leader() {
     assert!(world.builder.in_sync_changed(&id, 0, Term(5), &[NodeId(1), NodeId(2)]));
     let snapshot = world.builder.publish().unwrap();
     assert_eq!(&*snapshot.topic("a").unwrap().partitions[0].in_sync, &[NodeId(1), NodeId(2)]);
-    assert!(world.builder.publish().is_none(), "nothing new");
+    assert!(world.builder.publish().is_none(), "no snapshot is published if nothing changed");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn broker_configs_reach_every_topic() {
     assert_eq!(retention(&world, "later"), Some(9));
     let other = Command::ChangeConfigs { scope: ConfigScope::Broker(NodeId(2)), changes: all };
     world.apply(&other);
-    assert_eq!(retention(&world, "plain"), Some(9), "another broker's configs are not ours");
+    assert_eq!(retention(&world, "plain"), Some(9), "another broker's configs must not affect this broker");
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn the_initial_rebalance_delay_applies_only_with_several_brokers() {
     assert_eq!(delay_ms(&world), 3_000);
     let state = world.state.clone();
     world.builder.reset(&state);
-    assert_eq!(delay_ms(&world), 3_000, "and after a restart");
+    assert_eq!(delay_ms(&world), 3_000, "the delay also applies after a restart");
     world.apply(&Command::UnregisterBroker { node: NodeId(2) });
     assert_eq!(delay_ms(&world), 0);
 }
@@ -169,9 +169,9 @@ fn publishing_after_every_topic_stays_cheap() {
         thread_cpu_ns() - begun_ns
     };
     let elapsed_ns = run(6000);
-    // Takes 0.2 s in a debug build. 12,000 full copies of a map of Arcs would be 36 million entries and take
-    // 9 s.
-    assert!(elapsed_ns < 3_000_000_000, "{elapsed_ns} ns");
+    // The run takes 0.2 s in a debug build. If each of the 12,000 snapshots copied the whole map, that would
+    // be 36 million entries and take 9 s.
+    assert!(elapsed_ns < 3_000_000_000, "publishing took {elapsed_ns} ns of CPU time");
 }
 
 #[test]
