@@ -27,7 +27,7 @@ macro_rules! limits {
                 [$($label,)*][self as usize]
             }
 
-            /// What happened, and what to do about it.
+            /// Returns the warning, which describes what happened and what to do about it.
             #[must_use]
             pub fn warning(self) -> &'static str {
                 [$($warning,)*][self as usize]
@@ -38,23 +38,24 @@ macro_rules! limits {
 
 limits! {
     Producers "producers"
-        "the limit of idempotent producers is reached; new ones are accepted when others expire. Reuse producers, \
-         or lower producer.id.expiration.ms",
+        "the limit of idempotent producers is reached; new producers are rejected until others expire. \
+         Reuse producers, or lower producer.id.expiration.ms",
     ProducersEvicted "producers_evicted"
-        "the limit of idempotent producers is reached; evicted those whose last record timestamp is older than \
-         producer.id.expiration.ms",
+        "the limit of idempotent producers is reached; evicted the producers whose last record timestamp is \
+         older than producer.id.expiration.ms",
     ProducerSnapshot "producer_snapshot"
-        "the state of producers whose records are deleted exceeds a Raft snapshot; a new replica may not \
-         recognize their retries. Lower producer.id.expiration.ms",
+        "the producer state at the log start offset is too large for a Raft snapshot, so some producers \
+         were left out; a new replica may not detect their retries as duplicates. Lower \
+         producer.id.expiration.ms",
     AbortedTransactions "aborted_transactions"
-        "a partition has reached its limit of aborted transactions; new transactions are accepted when \
-         retention, DeleteRecords or compaction has removed some",
+        "a partition has reached its limit of aborted transactions; new transactions are rejected until \
+         retention, DeleteRecords or compaction removes some aborted ones",
     CoordinatorRecord "coordinator_record"
-        "rejected a group's state that exceeds the size limit of a record; its members' metadata or assignments \
-         are too large",
+        "rejected a change to a group because the group's state would exceed the size limit of a record; \
+         its members' metadata or assignments are too large",
     CoordinatorBatch "coordinator_batch"
-        "a coordinator's change exceeds one batch and is written in several; a failover between them applies \
-         only a part",
+        "a coordinator's change is too large for one batch and is written as several batches; a failover \
+         between them would apply only a part of the change",
     MetadataChange "metadata_change"
         "rejected a metadata change that exceeds the size limit of one batch; split the request",
     MetadataSize "metadata_size"
@@ -64,7 +65,8 @@ limits! {
         "evicted the ids of recent admin requests; a request that a node sends again after a lost response may \
          be applied twice",
     RemovedBrokers "removed_brokers"
-        "the list of removed brokers is full; each further removal lets the oldest one's data directory register again",
+        "the list of removed brokers is full; each further removal evicts the oldest entry, and that \
+         broker's data directory can then register again",
     JoiningNodes "joining_nodes"
         "ignored a node that wants to join, because too many others have not finished joining; restart this \
          node to clear the list",
@@ -74,20 +76,21 @@ limits! {
         "evicted or denied fetch sessions; their consumers send full fetch requests. Raise \
          max.incremental.fetch.session.cache.slots",
     RequestMemory "request_memory"
-        "closed a connection whose incomplete request held memory that others wait for; see \
-         queued.max.request.bytes",
+        "closed a connection whose incomplete request held memory that other connections were waiting for; \
+         see queued.max.request.bytes",
     ResponseMemory "response_memory"
         "closed a connection that did not read its responses while memory for responses was low; check the \
          consumer, or raise the node's memory setting",
     DiskSpace "disk_space"
-        "rejected records because this node, or a follower that the partition needs, has reached its disk_reserve; \
-         delete records or topics, lower their retention, or add space",
+        "rejected records because this node, or a follower that must acknowledge them, has reached its \
+         disk_reserve; delete records or topics, lower their retention, or add space",
     QuotaEntities "quota_entities"
-        "too many clients have quotas in use; further ones share one quota",
+        "too many clients have quotas in use; additional clients share a single quota",
     MutationQuotas "mutation_quotas"
-        "too many clients have used their controller_mutation_rate; the least used quota was reset",
+        "too many clients are tracked for the controller_mutation_rate quota; the usage of the client that \
+         had used the least was reset",
     AuditLines "audit_lines"
-        "left out audit log lines of a principal with many denied requests",
+        "suppressed audit log lines for a principal with many denied requests",
 }
 
 /// How often each limit was reached.

@@ -115,7 +115,8 @@ pub struct ShardMetrics {
     pub heartbeats_at_rest: Counter,
     /// Batches acknowledged before they were committed.
     pub early_acks: Counter,
-    /// Replicas with write caching whose machine went down before this startup.
+    /// Number of replicas with write caching that may have lost records, because the machine went down before
+    /// this startup.
     pub cache_losses: Counter,
     /// Bytes that fetches served from read-ahead.
     pub read_ahead_bytes: Counter,
@@ -135,7 +136,8 @@ pub struct ShardMetrics {
     pub mail_out: Counter,
     /// Share of time the shard was busy during the last interval (at least half a second), in thousandths.
     pub load_permille: Counter,
-    /// Number of times the safety timer woke the shard, as of the last shard report.
+    /// Number of times the shard was woken by its safety timer (the periodic timer that guards against lost
+    /// wake-ups), as of the last shard report.
     pub safety_wakes: Counter,
     /// Longest delay of a safety timer tick, in microseconds, as of the last shard report.
     pub safety_late_us: Counter,
@@ -155,7 +157,7 @@ pub struct ShardMetrics {
     pub uncompactable_bytes: Counter,
     /// Producers with state in the shard's partitions. A producer counts once per partition.
     pub producers: Counter,
-    /// Limits that were reached.
+    /// Number of times that each limit was reached.
     pub limits: LimitHits,
     /// Aborted transactions in the retained logs of the shard's partitions.
     pub aborted_transactions: Counter,

@@ -1,6 +1,6 @@
-//! Pauses: delays of a shard's responses that are longer than [`PAUSE_MS`], by cause.
+//! Metrics for pauses, by cause. A pause is a delay of a shard's responses that is longer than [`PAUSE_MS`].
 //!
-//! The shard that paused records them. Each pause is counted, and logged at `debug` level when it ends
+//! Each shard records its own pauses. A pause is counted, and logged at `debug` level when it ends
 //! (`--log info,chronik_core=debug`).
 
 use super::Counter;

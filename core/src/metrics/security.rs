@@ -54,7 +54,7 @@ pub struct SecurityMetrics {
     pub refused: Counter,
     /// Operations that ACLs would have denied, but that were allowed because ACLs are not enforced.
     pub let_through: Counter,
-    /// Limits of quotas and of the audit log that were reached.
+    /// Number of times that each limit on quotas and on the audit log was reached.
     pub limits: super::limits::LimitHits,
 }
 
@@ -94,8 +94,8 @@ impl SecurityMetrics {
     }
 }
 
-/// Counts one connection in its listener's metrics. Moves between shards with the connection and is dropped
-/// with it.
+/// A guard that counts one connection in its listener's metrics. It moves between shards with the connection,
+/// and is dropped when the connection closes.
 #[derive(Debug, Default)]
 pub struct Visit {
     listener: Option<Arc<ListenerMetrics>>,

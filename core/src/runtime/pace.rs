@@ -1,9 +1,10 @@
 //! Adapts the amount of work per shard step to the measured duration of steps. Does no I/O.
 //!
-//! Visiting a thousand Raft groups takes a few milliseconds on a machine with idle cores, but more than a
-//! second in a debug build that gets a tenth of a core. That is longer than other nodes wait for a keepalive.
-//! The runtime therefore measures each step. A step that takes too long is followed by shorter ones, so that
-//! peer connections and clients are served in between.
+//! A step "visits" each Raft group that has work to do. Visiting a thousand Raft groups takes a few
+//! milliseconds on a machine with idle cores, but more than a second in a debug build that gets a tenth of a
+//! core. That is longer than other nodes wait for a keepalive. The runtime therefore measures each step. A
+//! step that takes too long is followed by shorter ones, so that peer connections and clients are served in
+//! between.
 
 /// Target maximum duration of a step: a fraction of the keepalive interval of peer connections.
 const TURN_MS: u64 = 20;
@@ -56,7 +57,7 @@ mod tests {
     #[test]
     fn short_full_steps_raise_the_limit() {
         let mut pace = Pace { visits_max: VISITS_MIN };
-        assert_eq!(pace.after(10, 0), VISITS_MIN, "the step was not full");
+        assert_eq!(pace.after(10, 0), VISITS_MIN, "a step that stays below the visit limit must not raise the limit");
         assert_eq!(pace.after(VISITS_MIN, 1), 2 * VISITS_MIN);
         (0..10).for_each(|_| {
             pace.after(VISITS_MAX, 1);

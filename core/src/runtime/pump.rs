@@ -56,8 +56,9 @@ const IDLE_WAIT_MS: u64 = 1000;
 /// Interval over which a shard's load is measured. The interval is longer while the shard is idle.
 const LOAD_MS: u64 = 500;
 
-/// Minimum interval between reads of the thread's CPU time, which cost a system call. A pause is much longer,
-/// so a reading of this age is accurate enough to determine its cause.
+/// Minimum interval between reads of the thread's CPU time, because each read is a system call. A pause lasts
+/// much longer than this interval, so the last reading is still accurate enough to determine the cause of a
+/// pause.
 const CPU_READING_MS: u64 = PAUSE_MS / 4;
 
 /// Interval at which a stopped shard checks whether the other shards' connections are closed.
@@ -72,7 +73,7 @@ pub enum Mail {
     Messages(Vec<Message>),
     /// The result of a job, from a helper thread.
     Done(JobId, JobDone),
-    /// The admin endpoint requests a shard report.
+    /// A request from the admin endpoint for a shard report.
     Inspect(Inquiry),
     /// A request from the admin endpoint, handled like one from a connection. Sending the reply never blocks.
     Ask(Request, mpsc::Sender<Reply>),
@@ -84,7 +85,7 @@ pub enum Mail {
     Stop,
 }
 
-/// Shutdown progress of a node's shards. The node may exit only when they have finished.
+/// Shutdown progress of a node's shards. The node may exit only when all shards have finished.
 #[derive(Clone, Debug)]
 pub struct Remaining {
     /// Shards that are serving normally or still transferring their leaderships.
@@ -111,7 +112,8 @@ pub struct Pump {
     pub disk: Arc<dyn Disk>,
     /// Shutdown progress of all shards, which keeps the pump running after its own shard has stopped.
     pub remaining: Remaining,
-    /// Terminates the process, given the evidence that the data directory is an outdated copy.
+    /// Callback that terminates the process when the data directory turns out to be an outdated copy. Its
+    /// argument describes the evidence.
     pub on_outdated: Box<dyn Fn(&str)>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync. glommio does not support this.
     pub uses_dsync: bool,
@@ -216,8 +218,8 @@ impl Pump {
         wal.cancel().await;
     }
 
-    /// Records a long step as a pause. If the step visited many Raft groups, adapts the visit limit to its
-    /// duration.
+    /// Records a long step as a pause. If the step visited many Raft groups, also adapts the visit limit to
+    /// the step's duration.
     fn note_length(&mut self, begun: Now, ran_before_ns: u64, visits_before: u64) {
         let took_ms = clock::boottime_ms().saturating_sub(begun.mono_ms);
         if took_ms > PAUSE_MS {
@@ -316,10 +318,11 @@ impl Pump {
             }
         }
         self.peers.send(outputs.peer);
-        // Tasks run in the order in which they are woken: responses leave before the WAL write is encoded.
+        // Tasks run in the order in which they are woken, so the responses above are sent before the WAL
+        // write is encoded.
         if let Some(turn) = outputs.turn {
-            // The queue is empty: the shard starts a WAL write only after the previous one is durable, and by
-            // then the WAL task has dequeued that one.
+            // The queue is empty, because the shard starts a WAL write only after the previous write is
+            // durable. By then the WAL task has dequeued the previous write.
             assert!(self.turns.push(turn).is_ok(), "at most one WAL write is in flight");
         }
         self.waiting_jobs.extend(outputs.jobs);

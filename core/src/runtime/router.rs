@@ -1,13 +1,13 @@
-//! Routes each request from a shard's connections to the shard that owns its partition or group, and delivers
-//! the reply exactly once.
+//! Routes each request from a shard's connections to the shard that owns the partition or consumer group, and
+//! delivers the reply exactly once.
 //!
-//! There is one router per shard, shared by its connections and its pump (`Rc`, one thread). [`Router::ask`]
-//! queues the request immediately, so requests reach their owner in the order in which they were made. The
-//! returned future only waits for the reply.
+//! There is one router per shard, shared by the shard's connections and its pump (`Rc`, one thread).
+//! [`Router::ask`] queues the request immediately, so requests reach the owning shard in the order in which
+//! they were made. The returned future only waits for the reply.
 //!
-//! The messages that the tasks of one loop iteration produce for another shard are sent as one batch after
-//! those tasks have run: by [`post_mail`] for the connections, and by [`Router::flush`] for the pump. A reply
-//! from another shard goes directly to its caller, bypassing the pump.
+//! Messages to the same shard are batched per loop iteration, and sent after the iteration's tasks have run.
+//! [`post_mail`] sends the messages of the connections, and [`Router::flush`] those of the pump. A reply from
+//! another shard goes directly to its caller, bypassing the pump.
 //!
 //! Invariant: every request gets a reply or is dropped with the router. A shard that cannot serve a request
 //! replies [`Reply::Unavailable`].
@@ -30,8 +30,8 @@ use crate::shard::Event;
 use crate::shard::message::{Call, Message, Reply, Request};
 use crate::shard::report::Inquiry;
 
-/// Number of messages queued for a shard's pump at which input from other nodes is paused. Enough for several
-/// steps.
+/// Input from other nodes is paused when this many messages are queued for a shard's pump. The queue then
+/// holds enough work for several steps.
 const INBOX_MAX: usize = 8_192;
 
 /// Maximum number of messages in one batch to another shard.
@@ -290,8 +290,8 @@ impl Router {
         }
     }
 
-    /// Called after the pump has dequeued the messages for a step. Resumes the mailbox if the queue is no
-    /// longer full.
+    /// Called after the pump has dequeued the messages for a step. Resumes reading from the mailbox if the
+    /// pump's queue is no longer full.
     pub(crate) fn caught_up(&self) {
         if self.inbox.borrow().len() < INBOX_MAX {
             self.room.notify();
@@ -322,7 +322,8 @@ impl Router {
     }
 }
 
-/// Sends the connections' messages for other shards, each time all ready tasks have run.
+/// Sends the messages that connections have queued for other shards. Runs once per loop iteration, after all
+/// ready tasks have run.
 pub async fn post_mail(router: Rc<Router>) {
     loop {
         router.gathered.wait().await;
@@ -341,7 +342,8 @@ mod tests {
     use crate::config::layers::ConfigMap;
     use crate::metadata::snapshot::SnapshotBuilder;
 
-    /// The number of batches sent to another shard grows with the number of loop iterations, not of requests.
+    /// The number of batches sent to another shard grows with the number of loop iterations, not with the
+    /// number of requests.
     #[test]
     fn messages_of_one_loop_iteration_are_sent_as_one_batch() {
         let (senders, mailboxes): (Vec<_>, Vec<_>) = (0..3).map(|_| mailbox::<Mail>(64).unwrap()).unzip();
@@ -391,14 +393,14 @@ mod tests {
         let first = waiting.put(then("first"));
         let second = waiting.put(then("second"));
         assert!(first != 0 && first != second);
-        waiting.take(first).expect("it waits")(Reply::Unavailable);
-        assert!(waiting.take(first).is_none(), "answered once");
+        waiting.take(first).expect("the caller is waiting")(Reply::Unavailable);
+        assert!(waiting.take(first).is_none(), "a caller gets only one reply");
         let third = waiting.put(then("third"));
         assert_ne!(third, first, "a reused slot gets a new id");
         assert!(waiting.take(first).is_none());
         assert_eq!(waiting.count, 2);
-        waiting.take(third).expect("it waits")(Reply::Unavailable);
-        waiting.take(second).expect("it waits")(Reply::Unavailable);
+        waiting.take(third).expect("the caller is waiting")(Reply::Unavailable);
+        waiting.take(second).expect("the caller is waiting")(Reply::Unavailable);
         assert_eq!(*heard.borrow(), ["first", "third", "second"]);
         assert_eq!(waiting.count, 0);
     }

@@ -1,5 +1,5 @@
-//! Performs WAL writes on the event loop: to a WAL segment, and to the partition files that receive direct
-//! writes. Owned by the shard's WAL task.
+//! Performs WAL writes on the event loop. Each WAL write goes to a WAL segment and, if it includes direct
+//! writes, to partition files. Owned by the shard's WAL task.
 
 use std::cell::RefCell;
 use std::io;
@@ -23,7 +23,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// its own buffer.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// Time after which a grown buffer is freed if no WAL write has needed its size.
+/// Time after which an enlarged buffer is freed if no WAL write has needed the extra capacity.
 const LONG_BUFFER_KEPT: Duration = Duration::from_secs(1);
 
 /// Time for which a partition file stays open after its last direct write.
@@ -35,12 +35,13 @@ const PLACED_FILES_MAX: usize = 256;
 /// Performs WAL writes (each is one "turn") on the event loop.
 #[derive(Default)]
 pub(super) struct TurnFile {
-    /// The WAL segment that is being written. A write to another slot closes it, which happens once per
-    /// segment.
+    /// The slot number and the open file of the current WAL segment. The file is closed when a write goes to
+    /// another slot, which happens once per segment.
     open: Option<(u32, DirectFile)>,
     placed: Rc<RefCell<Vec<OpenFile>>>,
     buffer: Rc<RefCell<TurnBuffer>>,
-    /// Whether a WAL write without direct writes uses one write with `RWF_DSYNC` and no separate sync.
+    /// Whether to use a single write with `RWF_DSYNC` instead of a write and a sync. Applies only to WAL
+    /// writes that include no direct writes.
     uses_dsync: bool,
 }
 
@@ -215,7 +216,7 @@ async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite, runs: &[Vec<&Pl
     Bytes::from_owner(Lent(buffer.clone())).slice(..turn.written_len())
 }
 
-/// Frees a grown buffer once WAL writes are small again.
+/// Frees an enlarged buffer once WAL writes are small again.
 async fn let_go_when_unused(buffer: Rc<RefCell<TurnBuffer>>) {
     loop {
         sleep(LONG_BUFFER_KEPT).await;
@@ -338,10 +339,10 @@ mod tests {
                 wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
                 write_all_turns(&mut wal, &mut file).await;
                 let expected = if index == 1 { BUFFER_BYTES } else { 4 << 20 };
-                assert_eq!(common(&file), Some(expected), "after {index}");
+                assert_eq!(common(&file), Some(expected), "buffer size after entry {index}");
             }
             sleep(LONG_BUFFER_KEPT * 5 / 2).await;
-            assert_eq!(common(&file), None, "WAL writes are small again");
+            assert_eq!(common(&file), None, "the enlarged buffer is freed once WAL writes are small again");
             wal.close();
             write_all_turns(&mut wal, &mut file).await;
         });

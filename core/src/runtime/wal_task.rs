@@ -1,7 +1,8 @@
 //! The task that performs a shard's WAL writes.
 //!
-//! Runs on the shard's thread beside the pump, which gives it one write at a time. On glommio the device is
-//! [`TurnWriter`], whose documentation compares the write methods. On other runtimes it is [`TurnFile`].
+//! The task runs on the shard's thread, and the pump gives it one write at a time. On glommio the I/O is done
+//! by [`TurnWriter`], whose documentation compares the write methods. On other runtimes it is done by
+//! [`TurnFile`].
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Write caching on one shard (core/docs/safety.md, rule 33): creates the cache file, fills the cache,
-//! reports cached entries to leaders, and spaces out the WAL writes that no producer waits for. Part of the
-//! [`Shard`].
+//! Write caching on one shard (core/docs/safety.md, rule 33). Creates the cache file, fills the cache,
+//! reports cached entries to leaders, and limits the rate of WAL writes that no producer is waiting for. Part
+//! of the [`Shard`].
 //!
 //! Invariant: a batch is in the cache before its report or its acknowledgement is added to the outputs.
 
@@ -37,7 +37,8 @@ pub(super) struct Caching {
 }
 
 impl Shard {
-    /// Caches the batches of this step. Leaders acknowledge them, followers report them.
+    /// Copies the batches of this step into the write cache. A leader then acknowledges them to the
+    /// producers, and a follower reports them to its leader.
     pub(super) fn fill_cache(&mut self) {
         self.create_cache_file();
         let mut advanced = std::mem::take(&mut self.caching.advanced);
@@ -98,8 +99,8 @@ impl Shard {
                 tracing::warn!(
                     shard = self.context.id.0,
                     %error,
-                    "cannot create the write cache; topics with write.caching=true are acknowledged after the sync \
-                     until a retry succeeds"
+                    "cannot create the write cache; until a retry succeeds, records of topics with \
+                     write.caching=true are acknowledged only after they are synced to disk"
                 );
                 self.caching.create_from_ms = self.context.now.mono_ms + RETRY_MS;
             }
@@ -129,7 +130,8 @@ impl Shard {
                 topic = &*partition.name.topic,
                 partition = partition.name.index,
                 end_offset = self.context.driver.log_end_offset(partition.group).unwrap_or_default().0,
-                "acknowledged records from this offset on are lost if a majority of the replicas lost power too"
+                "this machine went down while the write cache was in use; acknowledged records from \
+                 end_offset on are lost if a majority of the replicas lost power too"
             );
         }
     }

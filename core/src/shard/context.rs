@@ -144,8 +144,8 @@ impl ShardContext {
         }
     }
 
-    /// Records that a batch was rejected or may have been sent to another leader, so its successor may arrive
-    /// first.
+    /// Records that a producer's batch was rejected or may have been sent to another leader. The producer's
+    /// next batch may therefore arrive out of sequence.
     pub(super) fn expect_gaps(&mut self, group: RaftGroupId) {
         if let Some(partition) = self.partitions.get_mut(&group) {
             partition.gaps.expect(self.now.mono_ms);
@@ -221,8 +221,8 @@ impl ShardContext {
             Err(ProposeError::Transferring | ProposeError::Full) => true,
             Err(ProposeError::NotLeader) => {
                 let leaderless = matches!(self.driver.leadership(group), Some(Leadership::Unknown { .. }));
-                // A non-empty ISR means that the loss of leadership has not been processed yet. That happens
-                // in the next step.
+                // Only a leader has a non-empty ISR. If the ISR is still set, this replica has just lost
+                // leadership, and will process that in the next step.
                 let expects = |partition: &Partition| {
                     self.now.mono_ms < partition.successor_until_ms || !partition.in_sync.nodes().is_empty()
                 };
@@ -266,15 +266,15 @@ impl ShardContext {
         members.iter().find(|member| member.peer == peer).map(|member| member.node)
     }
 
-    /// Returns the node of a replica if the peer connection to it is up and the replica has not been
-    /// replaced.
+    /// Returns the node of a replica, provided that the peer connection to that node is up and the replica
+    /// has not been replaced.
     pub(super) fn reachable(&self, group: RaftGroupId, peer: PeerId) -> Option<NodeId> {
         let node = self.node_of(group, peer).filter(|node| self.nodes_up.contains(node))?;
         (!self.partitions.get(&group)?.gone.contains(&peer)).then_some(node)
     }
 
-    /// Returns all replicas on a node. A node that lost its disk has two replicas of a partition while it is
-    /// refilled: the old one and its replacement.
+    /// Returns all replicas on a node. While a node that lost its disk is catching up, it has two replicas of
+    /// a partition: the old one and its replacement.
     pub(super) fn replicas_on(&self, node: NodeId) -> Vec<(RaftGroupId, PeerId)> {
         let on_node = |(group, partition): (&RaftGroupId, &Partition)| {
             let group = *group;
@@ -291,7 +291,8 @@ impl ShardContext {
     }
 
     /// Returns this node's replica of a partition, if this shard owns the partition. Returns `None` while the
-    /// node is registered with another data directory, because the listed replicas belong to that directory.
+    /// node is registered with another data directory, because the replicas in the metadata then belong to
+    /// that directory.
     pub(super) fn own_replica(&self, partition: &PartitionView) -> Option<PeerId> {
         if shard_of(partition.group, self.shard_count) != self.id || !self.is_registered(&self.snapshot) {
             return None;
@@ -312,10 +313,11 @@ impl ShardContext {
         self.tell_unreachable(group, &before);
     }
 
-    /// Reports to Raft the unreachable members that are not in `known`. A leader does not wait for them
-    /// before the Raft group becomes quiescent, until their peer connection comes up. Replaced replicas are
-    /// reported too, because waiting for them would keep the Raft group active for as long as their
-    /// replacements are catching up.
+    /// Tells Raft which members are unreachable, skipping those in `known`.
+    ///
+    /// A leader lets its Raft group become quiescent without waiting for such a member, until the member's
+    /// peer connection comes up. Replicas that have been replaced are also reported as unreachable. Otherwise
+    /// the leader would wait for them, and keep the Raft group active while their replacements catch up.
     pub(super) fn tell_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         let gone = gone_among(&partition.members);
@@ -329,8 +331,8 @@ impl ShardContext {
         }
     }
 
-    /// Reports an unsent message to Raft, so that Raft resends it after the follower responds instead of
-    /// immediately and in vain.
+    /// Tells Raft that a message could not be sent. Raft then waits for the follower to respond before it
+    /// resends the message, because an immediate retry would fail too.
     pub(super) fn not_sent(&mut self, group: RaftGroupId, to: PeerId, kind: MessageType) {
         match kind {
             MessageType::MsgSnapshot => self.driver.report_snapshot(group, to, false),
@@ -367,8 +369,8 @@ impl ShardContext {
         }
     }
 
-    /// Proposes a new log start without waiting for it. [`crate::shard::partition::Partition::trimming`] is
-    /// already set.
+    /// Proposes a new log start offset without waiting for the commit. The caller has already set
+    /// [`crate::shard::partition::Partition::trimming`].
     pub(super) fn propose_trim(&mut self, group: RaftGroupId, start: KafkaOffset) {
         if is_planted(Bug::TrimmedAlone) && group != RaftGroupId::METADATA {
             return self.trim_alone(group, start);
@@ -397,8 +399,9 @@ impl ShardContext {
     /// Returns whether background work on partition files and WAL segments continues.
     ///
     /// The work stops once the final WAL write of a shutdown has started, unless the WAL is waiting for a
-    /// segment to be released. Other nodes may still send entries that must become durable here while another
-    /// shard of this node completes its requests in flight.
+    /// segment to be released. The exception is needed because another shard of this node may still be
+    /// completing its requests. Meanwhile other nodes may send entries to this shard, and those entries must
+    /// become durable.
     pub(super) fn works_on_files(&self) -> bool {
         self.serves() || self.stopping == Stopping::Draining || self.wal.waits_for_release()
     }

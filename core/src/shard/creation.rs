@@ -1,12 +1,14 @@
 //! Creates new partitions a few at a time.
 //!
-//! A Raft group is most expensive while it is young: it ticks, holds an election, and sends heartbeats until
-//! it becomes quiescent. Starting a thousand at once takes a shard longer than an election timeout. Leaders
-//! then step down, the groups never become quiescent, and the shard does not recover. A shard therefore
-//! creates a bounded number per step, and creates more only as young groups become quiescent.
+//! A Raft group is most expensive while it is *young*, that is, just after its creation: it ticks, holds an
+//! election, and sends heartbeats until it becomes quiescent. Starting a thousand Raft groups at once takes a
+//! shard longer than an election timeout. Leaders then step down, the groups never become quiescent, and the
+//! shard does not recover. A shard therefore creates a bounded number of Raft groups per step, and creates
+//! more only as young groups become quiescent.
 //!
-//! The replica that campaigns first sets the pace. The other replicas are created when they receive a message
-//! from it, when the shard has few young groups, or after a timeout.
+//! In each partition, one replica is chosen to campaign first, and that replica determines when the partition
+//! starts. Each other replica is created when it receives a message from the first candidate, when its shard
+//! has few young groups, or after a timeout.
 //!
 //! Invariant: every queued partition is created, unless its topic has been deleted by then. If the process
 //! exits first, the partition is created at the next startup.
@@ -20,13 +22,14 @@ use super::context::ShardContext;
 
 /// Maximum number of partitions created per step, which takes a few milliseconds.
 pub(super) const MADE_PER_TURN_MAX: usize = 64;
-/// Number of young Raft groups at which a shard creates further replicas only when a message arrives for
-/// them.
+/// When a shard has this many young Raft groups, it creates a queued replica only when a message arrives for
+/// that replica.
 const YOUNG_MAX: usize = 256;
-/// Below this number of young Raft groups, replicas do not wait for the first candidate.
+/// While a shard has fewer young Raft groups than this, it creates replicas without waiting for a message
+/// from the first candidate.
 const YOUNG_FEW: usize = 64;
-/// Time after which a Raft group stops counting as young. One that receives writes may never become
-/// quiescent.
+/// Time after which a Raft group stops counting as young. The limit is needed because a group that receives
+/// writes may never become quiescent.
 const YOUNG_MS: u64 = 1_000;
 /// Maximum time that a replica waits for a message from the first candidate before it is created anyway.
 const HEARD_WITHIN_MS: u64 = 1_000;
@@ -80,8 +83,8 @@ impl PartitionCreation {
         self.waiting.contains_key(&group)
     }
 
-    /// Returns whether any partition is queued. Also drops quiescent Raft groups from the young ones, so that
-    /// more can be created.
+    /// Returns whether any partition is queued. Also stops counting quiescent Raft groups as young, so that
+    /// more partitions can be created.
     pub(super) fn begin_turn(&mut self, context: &ShardContext) -> bool {
         if self.waiting.is_empty() {
             return false;

@@ -20,8 +20,8 @@ use crate::config::timing::RaftTiming;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Change;
 
-/// The time of an event: the monotonic clock for timers, the wall clock for timestamps and retention only
-/// (rule 22).
+/// The time of an event, on two clocks. Timers use the monotonic clock. The wall clock is used only for
+/// timestamps and retention (rule 22).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// Monotonic time in milliseconds.
@@ -50,8 +50,8 @@ pub enum Event {
     Metadata(Arc<Snapshot>, Arc<[Change]>),
     /// A coordinator of this node needs the newest metadata (shard 0 only).
     AskMetadata(MetadataWait),
-    /// The last published metadata is as recent as a coordinator of this shard requested. The flag is false
-    /// if the active controller could not be reached.
+    /// The reply to `AskMetadata`: the metadata snapshot that was last published is as recent as the
+    /// coordinator requested. The flag is false if the active controller could not be reached.
     MetadataKnown(MetadataWait, bool),
     /// Leaders changed on another shard (shard 0 only).
     Leaders(Vec<LeaderEvent>),
@@ -171,43 +171,45 @@ pub struct ShardLimits {
     /// Memory budget for entries (uncommitted, not yet written, and cached), in bytes: see rule 7. Leader
     /// replicas and follower replicas may each use at most three quarters of it (`memory.rs`).
     pub tail_bytes_max: u64,
-    /// Bytes of a partition that are written to its files in one job.
+    /// Number of bytes that one write-behind job writes to a partition's files.
     pub write_behind_bytes: u64,
     /// Maximum time before applied entries are written to the partition files.
     pub write_behind_age_ms: u64,
-    /// Maximum space preallocated in a file for direct writes of large batches. The disk fills it in a
-    /// fraction of a second at full speed.
+    /// Maximum space preallocated in a file for direct writes of large batches. At full speed, the disk
+    /// writes this much in a fraction of a second.
     pub ahead_bytes: u64,
     /// Limits of the node's pool of deleted segment files.
     pub segment_pool: PoolLimits,
     /// Read-ahead starts after a fetch has read this many bytes of a segment, if at least as many remain.
     pub read_ahead_from_bytes: u64,
-    /// Free disk space of the whole node at which produce requests are rejected (`space.rs`); 0 disables the
-    /// reserve.
+    /// Produce requests are rejected when the node's free disk space falls to this many bytes (`space.rs`). 0
+    /// disables the reserve.
     pub disk_reserve_bytes: u64,
     /// Maximum record bytes in fetches that are waiting or being read. Above it, fetches return less data.
     pub fetch_bytes_max: u64,
     /// Maximum memory for the keys of a compaction round, even if `log.cleaner.dedupe.buffer.size` allows
     /// more.
     pub compaction_bytes_max: u64,
-    /// Maximum bytes of WAL entries kept in memory during recovery. Committed entries beyond it are first
-    /// written to partition files.
+    /// Maximum bytes of WAL entries kept in memory during recovery. If the WAL holds more, recovery writes
+    /// committed entries to the partition files to stay within the limit.
     pub recovery_bytes_max: u64,
     /// Maximum number of pending requests (produce, fetch, offsets). Further requests are answered as
     /// unavailable.
     pub pending_max: usize,
-    /// A coordinator rewrites its live state when its partition has grown by this many bytes and by four
-    /// times the size of that state.
+    /// A coordinator rewrites its live state once its partition has grown by at least this many bytes, and
+    /// also by at least four times the size of that state.
     pub coordinator_log_bytes: u64,
     /// When the metadata log has grown by this many bytes, a metadata image is written and the log before it
     /// is dropped.
     pub metadata_log_bytes: u64,
-    /// Size of the cluster metadata at which changes that enlarge it are rejected. A frame holds 102 MiB.
+    /// Once the cluster metadata has this size, changes that enlarge it are rejected. The metadata must fit
+    /// in one frame between nodes, which holds 102 MiB.
     pub metadata_bytes_max: u64,
-    /// Total number of producers across all partitions at which new ones are rejected: about 3 GB of memory.
+    /// New producers are rejected once all partitions together have this many. The default corresponds to
+    /// about 3 GB of memory.
     pub producers_max: u64,
-    /// Number of aborted transactions in a partition's retained log at which new transactions are rejected:
-    /// 96 MB.
+    /// New transactions are rejected once a partition's retained log has this many aborted transactions. The
+    /// default corresponds to 96 MB of memory.
     pub aborted_max: usize,
     /// A partition's producer state above this size is kept in a snapshot file instead of the WAL.
     pub producer_state_bytes_max: usize,
@@ -255,7 +257,8 @@ pub(crate) enum JobOwner {
     CatchUp { group: RaftGroupId, low: RaftIndex, high: RaftIndex },
     /// The replay of a coordinator's partition, from this offset on.
     Load(RaftGroupId, KafkaOffset),
-    /// A read for the share group window with this number.
+    /// A read for the share group window (the in-flight records of one share group in one partition) with
+    /// this number.
     Share(u64),
     /// Work on the WAL or its write cache.
     Wal,
@@ -263,7 +266,7 @@ pub(crate) enum JobOwner {
     Space,
     /// Decompression and validation of batches before they are proposed.
     Opening,
-    /// The read-ahead with this number, for a consumer's next fetch.
+    /// A read-ahead for a consumer's next fetch, identified by its number.
     ReadAhead(u64),
     /// Deletion of dropped segment files.
     Deleted,
@@ -280,7 +283,7 @@ pub(crate) enum Timer {
     /// The coordinator did not verify a producer's transaction in time.
     Admission(RaftGroupId, i64),
     Fetch(u64),
-    /// A request has waited too long for the commit of batches that were acknowledged early.
+    /// A request has waited too long for batches to be committed that write caching had already acknowledged.
     Commit(Call),
     Delete(u64),
     Plan(u64),

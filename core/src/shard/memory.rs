@@ -1,29 +1,30 @@
-//! Admission control for memory: limits the batches that clients produce here and the entries that leaders on
-//! other nodes send (core/docs/safety.md, rules 4, 5 and 7).
+//! Admission control for memory: limits the batches that clients produce to this shard and the entries that
+//! leaders on other nodes send to it (core/docs/safety.md, rules 4, 5 and 7).
 //!
-//! Both share one budget, [`super::ShardLimits::tail_bytes_max`], and neither may use more than three
-//! quarters of it. A node whose clients fill its memory therefore still follows leaders on other nodes, which
-//! wait for its acknowledgements, and vice versa. Data that does not fit waits at the client (produce) or at
-//! the leader (`chronik_raft::driver::Room`), which sends it again.
+//! Both kinds of data share one budget, [`super::ShardLimits::tail_bytes_max`], and neither may use more than
+//! three quarters of it. A node whose memory is filled by producers can therefore still replicate from
+//! leaders on other nodes, which are waiting for its acknowledgements. Likewise, a node that is busy
+//! replicating can still serve producers. A produced batch that does not fit waits at the client. An entry
+//! that does not fit waits at the leader, which sends it again (`chronik_raft::driver::Room`).
 //!
 //! A batch larger than half the budget may exceed the budget, one batch at a time (`passes_beyond`).
 //!
 //! Entries from the leader of the metadata quorum, heartbeats, votes and snapshots are small and are never
-//! rejected. Writes by coordinators and the controller count against the budget like produced batches, but
-//! see `has_room_for_plan`.
+//! rejected. Writes by coordinators and the controller count against the budget like produced batches, with
+//! one exception: see `has_room_for_plan`.
 //!
 //! **No deadlock.** An entry in memory waits either for this node's disk or for other replicas to commit it.
 //! While any entry waits for the disk, the budget is enforced, because memory is freed when the disk catches
-//! up. Otherwise memory is full of entries that lack a quorum, possibly only because the other nodes are full
-//! too. In that case one entry of any Raft group is accepted beyond the budget. The next one is accepted only
-//! after that entry is on disk.
+//! up. If no entry waits for the disk, memory is full of entries that lack a quorum, possibly only because
+//! the other nodes are full too. In that case one entry of any Raft group is accepted beyond the budget. The
+//! next one is accepted only after that entry is on disk.
 
 use chronik_raft::driver::Room;
 
 use super::context::ShardContext;
 
-/// Leaders are told to resume sending when the budget divided by this number is free, rather than after every
-/// batch written.
+/// Leaders are told to resume sending once 1/N of the budget is free, where N is this constant. This avoids a
+/// notification after every batch that is written.
 const ROOM_AGAIN_PART: u64 = 8;
 
 /// Memory that the shard's components hold outside the partition tails, and the state of partition file
@@ -79,12 +80,13 @@ impl ShardContext {
         while bytes > 0 && !self.has_wal_room(bytes) {
             bytes /= 2;
         }
-        // If a WAL in low-traffic mode shortened every append, it would never see the load that makes it
-        // grow.
+        // A WAL in low-traffic mode has little space and grows only under load. Make it grow now, because
+        // otherwise every append would be cut to fit, and the WAL would never see that load.
         if (bytes == 0 && wanted > 0 && space > 0) || (bytes < allowed && self.wal.is_quiet()) {
             self.wal.hurry();
         }
-        // One entry of any size is accepted whenever an oversized batch would be.
+        // Whenever a batch larger than the budget would be accepted from a client, one entry of any size is
+        // accepted from a leader.
         let passes_beyond =
             !self.disk_is_full() && self.passes_beyond(budget, in_memory) && self.has_wal_room(1);
         let takes_one = passes_beyond || !(self.waits_for_disk() || self.wal.is_overdrawn());
@@ -140,7 +142,7 @@ impl ShardContext {
     }
 }
 
-/// Returns the part of the budget that leader replicas, or follower replicas, may use.
+/// Returns the part of the budget that either all leader replicas or all follower replicas may use.
 fn share(budget: u64) -> u64 {
     budget - budget / 4
 }

@@ -59,12 +59,13 @@ pub enum PeerMessage {
         /// The message, from one peer id to another.
         message: chronik_raft::eraftpb::Message,
     },
-    /// Heartbeats and heartbeat responses of many Raft groups. The runtime splits the list by the receiver's
-    /// owning shard.
+    /// Heartbeats and heartbeat responses of many Raft groups. The runtime splits the list according to the
+    /// shard that owns each Raft group on the receiving node.
     Heartbeats(Vec<(RaftGroupId, chronik_raft::eraftpb::Message)>),
     /// Leader changes, reported by the leader's node (shard 0 to shard 0).
     Leaders(Vec<LeaderEvent>),
-    /// A replica of a compacted partition tells its leader that it is compacted up to an offset.
+    /// A replica of a compacted partition reports to its leader the offset up to which it has compacted its
+    /// log.
     Compacted {
         /// The Raft group.
         group: RaftGroupId,
@@ -73,12 +74,12 @@ pub enum PeerMessage {
         /// Below this offset each key has one record at most.
         up_to: KafkaOffset,
     },
-    /// Followers' write cache reports to their leaders. The runtime splits the list by the receiver's owning
-    /// shard.
+    /// Write cache reports from followers to their leaders. The runtime splits the list according to the
+    /// shard that owns each Raft group on the receiving node.
     Cached(Vec<CacheReport>),
     /// The sender's disk is low on space. Sent to every shard, and repeated while the condition lasts.
     DiskLow,
-    /// A leader's committed log start, to a follower that lags and is low on disk space.
+    /// A leader's committed log start offset, sent to a follower that lags and is low on disk space.
     LogStart {
         /// The partition's Raft group.
         group: RaftGroupId,
@@ -115,7 +116,7 @@ pub enum PeerMessage {
     },
 }
 
-/// A follower's report that it has its log up to an entry, on disk or in its write cache
+/// A follower's report that all entries up to a given one are on its disk or in its write cache
 /// (core/docs/safety.md, rule 33).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheReport {
@@ -130,7 +131,7 @@ pub struct CacheReport {
 }
 
 /// A message between a partition leader and a transaction coordinator. A response may be lost, so every
-/// request is safe to repeat.
+/// request must be safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionMessage {
     /// Asks the coordinator whether the producer may write to this partition (transaction verification).
@@ -267,7 +268,7 @@ pub enum Request {
         /// How long the client waits.
         timeout_ms: u32,
     },
-    /// Sizes of the partitions of this shard.
+    /// Report the sizes of this shard's partitions.
     Sizes,
     /// A group request, to the coordinator of this `__consumer_offsets` partition.
     Group {
@@ -291,17 +292,17 @@ pub enum Request {
     TransactionAll(Box<TransactionRequest>),
     /// Write transaction markers.
     Markers(Vec<MarkerItem>),
-    /// A change of metadata; shard 0 only.
+    /// Change the metadata; shard 0 only.
     Controller {
         /// The request.
         request: Box<ControllerRequest>,
         /// How long the client waits.
         timeout_ms: u32,
     },
-    /// A new producer id; shard 0 only.
+    /// Allocate a new producer id; shard 0 only.
     ProducerId,
-    /// The high watermarks of partitions that other nodes lead, by topic id and partition index; shard 0
-    /// only.
+    /// Look up the high watermarks of partitions that other nodes lead; shard 0 only. Partitions are given by
+    /// topic id and partition index.
     Watermarks(Vec<(Uuid, i32)>),
 }
 
@@ -362,9 +363,10 @@ pub enum Reply {
 pub enum Acks {
     /// No response is sent.
     None,
-    /// On the leader's disk.
+    /// The batch is on the leader's disk.
     Leader,
-    /// Committed: on the disks of a majority, and of `min.insync.replicas` voters.
+    /// The batch is committed: it is on the disks of a majority of the voters, and of at least
+    /// `min.insync.replicas` voters.
     All,
 }
 
@@ -470,9 +472,9 @@ pub enum Isolation {
     ReadCommitted,
 }
 
-/// The total bytes that all shards have found for one fetch request, so that a request that spans several
-/// shards completes at the same point as a request on one shard. Each shard updates only its own
-/// contribution, and the shard that sees the total reach the minimum replies.
+/// The total bytes that all shards have found for one fetch request. With this total, a request that spans
+/// several shards completes under the same condition as a request on one shard. Each shard updates only its
+/// own contribution. The shard whose update makes the total reach `min_bytes` replies.
 #[derive(Clone, Debug, Default)]
 pub struct FoundElsewhere(Arc<AtomicU64>);
 

@@ -95,7 +95,7 @@ pub struct Shard {
     controller: Option<ControllerHost>,
     /// Seed for member ids. Different at each startup.
     start_seed: u64,
-    /// Number of closing marks written to the WAL during shutdown.
+    /// Number of closing marks (WAL frames that record a clean shutdown) written during this shutdown.
     closings: u32,
 }
 
@@ -144,16 +144,16 @@ impl Shard {
         }
     }
 
-    /// Answers the heartbeat of a stable group between two shard steps, without running a step. If this
-    /// returns `None`, nothing has changed and the caller must submit the heartbeat as an event.
+    /// Answers a heartbeat of a stable consumer group between two shard steps, without running a step. If
+    /// this returns `None`, nothing has changed and the caller must submit the heartbeat as an event.
     pub fn renew(
         &mut self,
         partition: RaftGroupId,
         renewal: &Renewal<'_>,
         now_ms: u64,
     ) -> Option<ModernResponse> {
-        // Missed ticks are not replayed here, but a leader that was suspended has no quorum contact
-        // (core/docs/safety.md, rule 22).
+        // This path skips the tick that makes a suspended leader step down. That is safe, because a leader
+        // that was suspended has no recent quorum contact (core/docs/safety.md, rule 22).
         let is_sure = self.context.driver.has_quorum_contact(partition, now_ms);
         if !self.context.serves() || !is_sure {
             return None;
@@ -230,7 +230,8 @@ impl Shard {
         }
     }
 
-    /// Passes a request to its group coordinator, after its transaction, if any, has been verified.
+    /// Passes a request to its group coordinator. If the request is part of a transaction, the transaction is
+    /// verified first.
     fn group_request(&mut self, call: Call, partition: RaftGroupId, request: Box<GroupRequest>) {
         let admitted = self.clients.admit_offsets(&mut self.context, call, partition, request);
         if let Some(request) = admitted {
@@ -339,7 +340,7 @@ impl Shard {
     }
 
     /// Called when the metadata contains all Raft groups up to `newest`. Delivers the messages that arrived
-    /// for them earlier.
+    /// before those Raft groups were known.
     pub(super) fn groups_known(&mut self, newest: RaftGroupId) {
         for (from, group, message) in self.replication.take_early(&mut self.context, newest) {
             self.raft_message(from, group, message);

@@ -1,8 +1,8 @@
-//! Shard reports for the admin endpoint: values copied out between two shard steps, limited to the requested
-//! scope.
+//! Shard reports for the admin endpoint. A report is a copy of a shard's state, taken between two shard steps
+//! and limited to the requested scope.
 //!
-//! [`Shard::report`] only reads. The admin thread sends its request through the mailbox (`Mail::Inspect`) and
-//! waits. The shard never waits.
+//! [`Shard::report`] does not modify the shard. The admin thread sends its request through the mailbox
+//! (`Mail::Inspect`) and waits for the report. The shard never waits.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -102,7 +102,8 @@ pub struct MetadataReport {
     pub raft: RaftReport,
     /// The nodes that this one can reach.
     pub nodes_up: Vec<NodeId>,
-    /// Whether this node is not yet a voter, or the member that it replaces is still in the quorum.
+    /// Whether this node is still joining the quorum: it is not yet a voter, or the member that it replaces
+    /// has not left yet.
     pub is_joining: bool,
 }
 
@@ -196,7 +197,7 @@ pub struct Totals {
     pub log_bytes: u64,
     /// Bytes of the WAL that a restart would read.
     pub wal_used_bytes: u64,
-    /// Bytes of frames that are not yet part of a WAL write.
+    /// Bytes of WAL frames that are waiting for the next WAL write.
     pub wal_pending_bytes: u64,
     /// Pending produce requests (this shard's parts of them).
     pub produces: usize,

@@ -1,16 +1,17 @@
-//! Tracks free disk space for one shard, and stops produce requests while there is still space for deletions
-//! (core/docs/safety.md, rule 5). Part of the [`ShardContext`].
+//! Tracks free disk space for one shard, and rejects produce requests early enough to leave space for
+//! deletions (core/docs/safety.md, rule 5). Part of the [`ShardContext`].
 //!
-//! | free space | this node |
+//! | free space | behaviour of this node |
 //! |---|---|
-//! | above the reserve | accepts records; each shard up to its share of the space above the reserve |
-//! | within the reserve | rejects produce, reports `DiskLow` to the other nodes, and still follows its leaders |
-//! | within the last quarter of the reserve | as a follower, accepts only entries that are not batches |
+//! | more than the reserve | accepts records; the space above the reserve is divided equally among the shards |
+//! | less than the reserve | rejects produce requests and reports `DiskLow` to the other nodes, but still replicates from leaders |
+//! | less than a quarter of the reserve | as a follower, accepts only entries that are not batches |
 //!
-//! A leader rejects produce requests for a partition whose quorum needs a follower that is low on space. The
-//! leader's uncommitted bytes are limited to a fraction of the reserve, so they fit on that follower, as does
-//! a log start entry after them. A follower that the quorum does not need may run out of space and lag. It
-//! receives the committed log start in a separate message.
+//! A leader rejects produce requests for a partition if it cannot reach a quorum without a follower that is
+//! low on space. The leader's uncommitted bytes are limited to a fraction of the reserve. They therefore fit
+//! on such a follower, and so does a later entry that moves the log start offset. A follower that is not
+//! needed for the quorum may run out of space and lag. It receives the committed log start offset in a
+//! separate message.
 //!
 //! A reserve of zero disables all of this.
 
@@ -27,7 +28,8 @@ use super::{Event, Job, JobOwner};
 /// Interval of free space measurements on a shard that is writing or is low on space.
 const MEASURE_EVERY_MS: u64 = 1_000;
 
-/// Interval of the measurements while a shard has used up its share and waits for its writes to finish.
+/// Interval of the measurements while a shard has used up its part of the free space and waits for its writes
+/// to finish.
 const MEASURE_SOON_MS: u64 = 20;
 
 /// A node counts as low on space for this long after its last report.
@@ -56,7 +58,7 @@ impl DiskSpace {
         self.taken_bytes += bytes;
     }
 
-    /// Whether free space is within the reserve.
+    /// Whether free space has fallen to the reserve or below.
     pub(super) fn is_low(&self) -> bool {
         self.is_low
     }
@@ -73,8 +75,8 @@ impl ShardContext {
         self.limits.disk_reserve_bytes / u64::from(self.shard_count)
     }
 
-    /// Returns this shard's share of the free space above `floor_bytes`, minus the bytes that it has yet to
-    /// write.
+    /// Returns this shard's part of the free space above `floor_bytes`, minus the bytes that the shard has
+    /// yet to write.
     fn space_above(&self, floor_bytes: u64) -> u64 {
         let Some(free_bytes) = self.space.free_bytes else { return u64::MAX };
         let share = free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count);
@@ -123,7 +125,7 @@ impl ShardContext {
         if self.limits.disk_reserve_bytes == 0 || space.measuring.is_some() || !self.serves() {
             return None;
         }
-        // The other shards use the same disk, so this shard's share soon becomes outdated.
+        // The other shards write to the same disk, so a measurement soon becomes outdated under load.
         let Some(at_ms) = space.measured_at_ms.filter(|_| space.taken_bytes <= self.reserve_share() / 8)
         else {
             return Some(0);
@@ -170,7 +172,8 @@ impl ShardContext {
     pub(super) fn space_measured(&mut self, free_bytes: Option<u64>) {
         let Some((unwritten_bytes, taken_before)) = self.space.measuring.take() else { return };
         let reserve_bytes = self.limits.disk_reserve_bytes;
-        // Without the margin, batches could wait indefinitely for a share that keeps shrinking towards zero.
+        // The margin of 1/16 is needed because each shard's part of the remaining space only approaches zero.
+        // Without it, batches could wait indefinitely instead of being rejected.
         let is_low = free_bytes.is_some_and(|free_bytes| free_bytes <= reserve_bytes + reserve_bytes / 16);
         let has_changed = std::mem::replace(&mut self.space.is_low, is_low) != is_low;
         self.space.taken_bytes -= taken_before;
@@ -188,7 +191,8 @@ impl ShardContext {
             _ => {}
         }
         if is_low && has_changed && self.id.0 != 0 {
-            // Notify shard 0, which logs the condition and repeats the report, but may be idle.
+            // Notify shard 0, which may be idle. Shard 0 logs the condition and repeats the report to other
+            // nodes.
             self.out
                 .messages
                 .push((ShardId(0), Event::Peer { from: self.node, message: PeerMessage::DiskLow }));
@@ -202,9 +206,9 @@ impl ShardContext {
         }
     }
 
-    /// Handles a report that a node is low on space. Its lagging replicas are sent the log start, which lets
-    /// them free space without accepting entries. A report from another shard of this node triggers a
-    /// measurement.
+    /// Handles a report that a node is low on space. Sends the log start offset to that node's lagging
+    /// replicas, so that they can free space without accepting entries. A report from another shard of this
+    /// node triggers a measurement instead.
     pub(super) fn disk_low_reported(&mut self, node: NodeId) {
         if node == self.node {
             self.space.measured_at_ms = None;

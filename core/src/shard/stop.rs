@@ -1,5 +1,5 @@
 //! Clean shutdown of a shard: transfers leaderships to other nodes, completes the requests in flight, and
-//! writes the WAL's closing mark.
+//! writes the closing mark, a WAL frame that records the clean shutdown.
 
 use super::Shard;
 use super::events::JobOwner;
@@ -73,8 +73,8 @@ impl Shard {
     }
 
     /// ORDER: the closing mark gets its own WAL write, after everything else is durable. Leaders on other
-    /// nodes may still send entries, which are acknowledged. Without a mark after those entries, corruption
-    /// in them would be mistaken for a torn tail (core/docs/safety.md, rule 3).
+    /// nodes may still send entries, and this shard acknowledges them, so another mark must follow those
+    /// entries. Otherwise corruption in them would be mistaken for a torn tail (core/docs/safety.md, rule 3).
     fn close_wal(&mut self) {
         let is_done = self.context.wal.is_closed() || self.closings >= CLOSINGS_MAX;
         if is_done {

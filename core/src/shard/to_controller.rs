@@ -85,7 +85,7 @@ impl Shard {
     }
 
     /// Forwards each leadership transfer that the controller requests to the shard that owns the Raft group.
-    /// A shard that does not lead the group, or cannot transfer it, does nothing.
+    /// That shard ignores the request if it is not the leader or cannot transfer the leadership.
     pub(super) fn hand_over(&mut self, transfers: &[(RaftGroupId, NodeId)]) {
         for (group, to) in transfers {
             // Id 0 means that no caller waits for the reply.

@@ -32,11 +32,12 @@ impl Shard {
             && self.context.is_registered(&self.context.snapshot)
             && !self.context.is_registered(&snapshot)
         {
-            // The node's replicas have new peer ids, which belong to the other directory.
+            // The metadata has given this node's replicas new peer ids, and those ids belong to the other
+            // data directory.
             return self.context.fail(format!(
-                "node {node} was registered with another data directory, so the data in this one is \
-                 obsolete; to keep using this process, stop the other one and start this one with an empty \
-                 data directory"
+                "node {node} was registered with another data directory, so the data in this directory is \
+                 obsolete; to run node {node} here, stop the other process and restart this one with an \
+                 empty data directory"
             ));
         }
         let before = self.context.config.clone();
@@ -218,8 +219,8 @@ impl Shard {
         if let Some((partition, state)) = context.partitions.get(&group).zip(context.driver.state(group)) {
             context.wal.set_cached(group, state.peer, partition.write_caching_ms().is_some());
         }
-        // Only these followers serve reads up to their high watermark. For others, announcing commits would
-        // needlessly double the messages.
+        // Followers need the latest commit index only if they serve reads: in the metadata quorum, or with
+        // follower fetching. Otherwise announcing each commit would needlessly double the number of messages.
         let is_served = group == RaftGroupId::METADATA || context.config.rack_aware_replica_selector;
         context.driver.set_announces_commits(group, is_served);
     }
@@ -308,9 +309,9 @@ pub(crate) fn partition_name(topic: &TopicView, index: i32) -> PartitionName {
     PartitionName { topic: topic.name.clone(), topic_id: topic.id, index }
 }
 
-/// Returns the policy for rolling a topic's segments. Records with a compaction deadline must be in a closed
-/// segment by that deadline. The compacted log format is not written while any node of the cluster cannot
-/// read it.
+/// Returns the policy for rolling a topic's segments. A segment is rolled within `max.compaction.lag.ms`,
+/// because only closed segments are compacted. The compacted log format is not written while any node of the
+/// cluster cannot read it.
 pub(crate) fn roll_policy(snapshot: &Snapshot, config: &TopicConfig, topic: &str) -> RollPolicy {
     let is_compacted = snapshot.compacts && is_compacted(config, topic);
     let segment_ms = i64::try_from(config.segment_ms).unwrap_or(i64::MAX);

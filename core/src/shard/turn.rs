@@ -1,11 +1,11 @@
-//! One shard step (a "turn"): processes all pending events into one round of Raft ready handling, one WAL
-//! write and one batch of replies.
+//! One shard step (a "turn"). A step handles the effects of all pending events together, and results in one
+//! round of Raft ready handling, one WAL write and one batch of replies.
 //!
 //! ```text
 //! timers, stalled produce ─▶ Raft ready ─▶ apply committed ─▶ coordinators, fetches ─▶ write-behind, recycling ─▶ WAL write
 //!                               ▲────────────── new proposals ───────────────┘
 //! ```
-//! Group commit needs no timer: while one WAL write is in flight, the next one accumulates.
+//! Group commit needs no timer: while one WAL write is in flight, the data for the next one accumulates.
 
 use chronik_raft::driver::{DriverOutput, Installed, Outgoing};
 use chronik_raft::leadership::Leadership;
@@ -73,7 +73,8 @@ impl Shard {
         self.fill_cache();
         self.wake_touched();
         if self.context.works_on_files() {
-            // Run compaction first, or it would have to wait for the partition's next append.
+            // Run compaction before write-behind. Otherwise compaction would have to wait for the append that
+            // write-behind starts on the same partition.
             self.storage.proceed_compaction(&mut self.context);
             if self.writes_files() {
                 let is_short = self.waits_for_room();
@@ -169,8 +170,8 @@ impl Shard {
                 Timer::Share(number) => self.shares.timer_due(&mut self.context, number),
                 Timer::Watermarks(number) => self.watermarks.finish(&mut self.context, number),
                 Timer::Balance => self.replication.balance(&mut self.context),
-                // A shutdown advances later in this step. Transfer requests that have timed out are answered
-                // here.
+                // Only replies to transfer requests that have timed out. The transfers of a shutdown are
+                // checked later in this step.
                 Timer::Transfers => self.replication.transfers_due(&mut self.context),
                 Timer::Membership => {
                     let mut round = self.replication.begin_round(&self.context);
@@ -269,8 +270,8 @@ impl Shard {
     /// at `at`.
     fn replace_metadata_log(&mut self, offset: KafkaOffset, at: RaftIndex) {
         if self.controller.as_ref().is_some_and(|host| host.is_ahead_of(at)) {
-            // During startup the state can be ahead of the replayed log, so no image corresponds to this
-            // entry.
+            // During startup, the metadata state may already include entries after this one, so an image of
+            // that state would not match this entry.
             return;
         }
         let image = self.on_controller(|controller, _| controller.metadata_image());
@@ -415,7 +416,7 @@ impl Shard {
         self.leader_known(group, term, leader);
     }
 
-    /// Notifies the requests that waited for an entry whether it was applied.
+    /// Tells each waiting request whether the entry that it waited for was applied.
     pub(crate) fn decide(&mut self, group: RaftGroupId, decided: Vec<(Waiter, bool)>) {
         for (waiter, applied) in decided {
             match waiter.who {

@@ -1,13 +1,14 @@
 //! Requests high watermarks from leaders on other nodes. A consumer group's lag is computed on its
 //! coordinator's node, which may have no replica of the partitions that the group reads.
 //!
-//! Runs on shard 0 for the admin endpoint, and does no I/O. It reuses the request that a share group's
-//! coordinator sends ([`Operation::End`]). Leaders address their responses to the metadata Raft group, so the
-//! responses reach this shard.
+//! Runs on shard 0 for the admin endpoint, and does no I/O. One query from the admin endpoint results in one
+//! request per partition. The request is the same one that a share group's coordinator sends
+//! ([`Operation::End`]). Leaders address their responses to the metadata Raft group, so the responses reach
+//! this shard.
 //!
 //! Invariants: a query is answered within [`WAIT_MS`], with the results known by then. Each query has at most
-//! [`UNDER_WAY_MAX`] requests in flight per node, so that they do not crowd Raft frames out of a peer
-//! connection, and an unresponsive node does not delay the others.
+//! [`UNDER_WAY_MAX`] requests in flight per node. The requests therefore do not crowd Raft frames out of a
+//! peer connection, and an unresponsive node does not delay the requests to other nodes.
 
 use std::collections::BTreeMap;
 
@@ -89,8 +90,8 @@ impl WatermarkQueries {
     /// Handles one response from a node, and sends that node the next request.
     pub(super) fn answered(&mut self, context: &mut ShardContext, from: NodeId, answer: &ShareMessage) {
         let (number, place) = ((answer.number >> 32) as u32, answer.number as u32);
-        // Query numbers restart when this node restarts, so check the key: a response to an earlier process
-        // may be about another partition.
+        // Query numbers restart when this node restarts. A late response to the previous process may
+        // therefore have the same number but be about another partition, so compare the key too.
         let is_awaited = |query: &&mut Query| query.under_way.get(&place) == Some(&answer.key);
         let Some(query) = self.open.get_mut(&number).filter(is_awaited) else { return };
         query.under_way.remove(&place);

@@ -55,14 +55,14 @@ use crate::shard::message::{Message, PeerMessage, PeerOut};
 use crate::shard::report::{IncomingReport, LinkReport};
 
 thread_local! {
-    /// Limits each shard's warnings about full send queues.
+    /// Rate limit for each shard's warnings about full send queues.
     static QUEUE_FULL: Seldom = Seldom::default();
 }
 
 /// A notification for the main thread of a running node.
 #[derive(Debug)]
 pub enum Notice {
-    /// The committed cluster id.
+    /// The cluster id has been committed.
     Cluster(Arc<str>),
     /// Reload the certificates.
     Reload,
@@ -74,7 +74,7 @@ pub enum Notice {
 #[derive(Debug)]
 pub struct PeerNetwork {
     node: NodeId,
-    /// The incarnation with which this process registers.
+    /// The incarnation id with which this process registers in the cluster metadata.
     incarnation: Uuid,
     registry: Arc<Registry>,
     config: PeerConfig,
@@ -117,7 +117,7 @@ impl PeerNetwork {
     pub fn set_cluster(&self, id: &str) {
         match ClusterId::new(id) {
             Some(id) => self.registry.set_cluster(id),
-            None => tracing::error!(id, "this cluster id is not valid in a handshake with other nodes"),
+            None => tracing::error!(id, "the cluster id cannot be used in handshakes with other nodes, because it is not valid"),
         }
     }
 
@@ -177,8 +177,8 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Starts the peer connections of the router's shard from the initial snapshot. Without a `network` there
-    /// are never any connections.
+    /// Starts the peer connections of the router's shard, using the nodes in the initial metadata snapshot.
+    /// If `network` is `None`, no connections are ever opened.
     #[must_use]
     pub fn start(
         router: Rc<Router>,
@@ -253,7 +253,7 @@ impl Peers {
                 unsent += 1;
                 match refused.reason {
                     NotSentReason::Invalid(error) => {
-                        tracing::error!(node = node.0, %error, "a message is too large for the peer connection");
+                        tracing::error!(node = node.0, %error, "dropped a message that is too large for the peer connection");
                     }
                     NotSentReason::Full if QUEUE_FULL.with(Seldom::is_due) => {
                         tracing::warn!(

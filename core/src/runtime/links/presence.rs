@@ -9,15 +9,15 @@ use chronik_wal::types::NodeId;
 
 use super::Peers;
 
-/// A node counts as just failed for this long after its connection went down: its partitions are about to
+/// A node counts as dead for this long after its connection went down, because its partitions are about to
 /// elect new leaders. After that, the connection state proves nothing, because other nodes may reach a node
-/// that this one cannot.
+/// that this node cannot.
 const JUST_GONE_MS: u64 = 1_000;
 
 /// Checks whether other nodes are alive.
 pub trait NodeProbe {
-    /// Returns whether a node is currently alive. Also returns true for this node, and for nodes that have
-    /// been impossible to probe for a while.
+    /// Returns whether a node is currently alive. Also returns true for this node, and for a node that cannot
+    /// be probed because it has had no connection for a while.
     fn is_alive(&self, node: NodeId) -> Pin<Box<dyn Future<Output = bool>>>;
 }
 

@@ -43,8 +43,8 @@ impl ClientRequests {
         self.is_local_due = true;
     }
 
-    /// Records quorum contact for a Raft group, which produce requests that wait for the local disk may also
-    /// have been waiting for.
+    /// Records that a Raft group's quorum has responded. Produce requests with acks=1 also need quorum
+    /// contact, so they must be rechecked.
     pub(crate) fn contact_heard(&mut self, group: RaftGroupId) {
         self.is_local_due |= self.local_waits.contains(&group);
     }
@@ -77,8 +77,8 @@ impl ClientRequests {
         }
     }
 
-    /// Called when a produce item's entry is applied or is known to be lost. Completes the item, unless more
-    /// replicas must have the entry.
+    /// Called when a produce item's entry is applied or is known to be lost. Completes the item, unless
+    /// `min.insync.replicas` requires more replicas to have the entry.
     pub(crate) fn produce_applied(
         &mut self,
         context: &mut ShardContext,

@@ -2,11 +2,11 @@
 //! waits until the transaction coordinator has approved it.
 //!
 //! ```text
-//! first batch or offsets ─▶ MayBegin ─▶ coordinator ─▶ Begin ─▶ proposed, followed in order by what arrived meanwhile
+//! first batch or offsets ─▶ MayBegin ─▶ coordinator ─▶ Begin ─▶ proposed, followed by the producer's later writes in order
 //! ```
-//! Otherwise a batch that was delayed past the end of its transaction would open a hanging transaction. Later
-//! writes in the same transaction need no verification. The partition leader owns this state. The
-//! coordinator's approval becomes invalid once a marker for the producer has been proposed
+//! Without verification, a batch that was delayed past the end of its transaction would open a hanging
+//! transaction. Later writes in the same transaction need no verification. The partition leader owns this
+//! state. The coordinator's approval becomes invalid once a marker for the producer has been proposed
 //! (`wal::producer_state`).
 //!
 //! Bounds: waiting batches count against the shard's memory budget, and each verification times out after
@@ -88,8 +88,8 @@ impl ClientRequests {
         self.ask_coordinator(context, batch.item.group, producer, transaction, Waiting::Batch(batch));
     }
 
-    /// Returns a group request to the caller, unless it commits offsets in a transaction that must be
-    /// verified first.
+    /// Queues a TxnOffsetCommit request whose transaction needs verification, and returns `None`. Returns any
+    /// other request unchanged, so that the caller can serve it.
     pub(crate) fn admit_offsets(
         &mut self,
         context: &mut ShardContext,

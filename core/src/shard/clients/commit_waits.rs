@@ -1,8 +1,9 @@
-//! Delays requests that depend on the end of a partition log until the batches acknowledged early before
-//! their arrival are committed (core/docs/safety.md, rule 33). Runs on the shard of the partition's leader.
+//! Delays requests whose response depends on the end of a partition log (core/docs/safety.md, rule 33). With
+//! write caching, a batch may be acknowledged *early*, that is, before it is committed. A later request must
+//! see that batch, so it waits for the commit. Runs on the shard of the partition's leader.
 //!
-//! Invariant: a request waits only for the batches acknowledged before it arrived, and fails with a retriable
-//! error if their commit takes too long.
+//! Invariant: a request waits only for the batches that were acknowledged before it arrived. It fails with a
+//! retriable error if their commit takes too long.
 
 use std::collections::BTreeMap;
 
@@ -119,7 +120,8 @@ fn uncommitted_for(context: &ShardContext, request: &Request) -> Vec<(RaftGroupI
         Request::ListOffsets(queries) => queries.iter().filter_map(|query| of(query.group)).collect(),
         Request::DeleteRecords { items, .. } => items.iter().filter_map(|item| of(item.group)).collect(),
         Request::Producers(groups) => groups.iter().copied().filter_map(of).collect(),
-        // Some clients read until the high watermark of a response.
+        // Some clients stop reading when they reach the high watermark in a Fetch response, so that watermark
+        // must cover all acknowledged batches.
         Request::Fetch(slice) | Request::FetchFrom { slice, .. } => {
             slice.items.iter().filter_map(|item| of(item.group)).collect()
         }

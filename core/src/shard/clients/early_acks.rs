@@ -1,9 +1,9 @@
 //! Acknowledges batches of topics with `write.caching` before they are committed (core/docs/safety.md, rule
 //! 33). Runs on the shard of the partition's leader.
 //!
-//! A batch waits in the same queue as on any other topic, and is acknowledged either here or after the sync,
-//! whichever comes first. Queues are served in order, so a batch behind one that needs the commit waits for
-//! the commit too.
+//! Such a batch waits in the same queue as a batch of any other topic. It is acknowledged either here or
+//! after the sync, whichever comes first. Each queue is served in order, so if one batch must wait for its
+//! commit, the batches behind it wait too.
 
 use std::collections::VecDeque;
 
@@ -18,8 +18,8 @@ use crate::shard::context::ShardContext;
 use crate::shard::partition::{Partition, Waiter, Waiting};
 
 impl ClientRequests {
-    /// Acknowledges the batches that only needed to be cached. Called when a write cache holds more of the
-    /// Raft group's log.
+    /// Acknowledges the batches that are in all the required write caches. Called when the write cache of
+    /// this node or of a follower has received more entries of the Raft group.
     pub(crate) fn acknowledge_early(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return };
         let Some(partition) = context.partitions.get_mut(&group) else { return };
@@ -68,8 +68,8 @@ impl ClientRequests {
     }
 }
 
-/// Returns whether the waiter is for a produced batch that is not transactional and is within
-/// `flush.messages`.
+/// Returns whether a waiter may be acknowledged early: it must wait for a produced, non-transactional batch,
+/// and the number of uncommitted records must stay below `flush.messages`.
 fn may_be_early(partition: &Partition, tail: &Tail, waiter: &Waiter, term: Term) -> bool {
     if waiter.term != term || !matches!(waiter.who, Waiting::Produce { .. }) {
         return false;

@@ -51,7 +51,7 @@ struct MarkerRequest {
 /// The markers in flight.
 #[derive(Debug, Default)]
 pub(super) struct Markers {
-    /// By partition, producer and number.
+    /// Proposed markers, by partition, producer id and marker number.
     written: BTreeMap<(RaftGroupId, i64, u64), Written>,
     requests: BTreeMap<u64, MarkerRequest>,
 }

@@ -72,7 +72,8 @@ pub(super) struct ClientRequests {
     /// Requests that wait for quorum contact.
     contacts: Contacts,
     commit_waits: CommitWaits,
-    /// Empty between steps; keeps its memory for the next early acknowledgements.
+    /// A scratch buffer for early acknowledgements. It is empty between steps, and is kept only to reuse its
+    /// allocation.
     early_due: Vec<Waiter>,
 }
 
@@ -117,7 +118,7 @@ impl ClientRequests {
 
 #[cfg(test)]
 impl ClientRequests {
-    /// Returns whether no state remains of any request.
+    /// Returns whether all per-request state has been released.
     pub(super) fn is_empty(&self) -> bool {
         self.pending_count() == 0
             && self.stalled.is_empty()

@@ -19,8 +19,9 @@ use crate::shard::partition::read::check_epoch;
 use crate::shard::partition::{Partition, Waiting};
 use crate::shard::{Job, JobOwner, Timer};
 
-/// Minimum time allowed for a new log start to reach the disks of a quorum, even if the client's timeout is
-/// shorter. Kafka deletes locally before it checks the timeout, which applies only to the other replicas.
+/// Minimum time allowed for a new log start offset to reach the disks of a quorum, even if the client's
+/// timeout is shorter. This resembles Kafka, where the leader always deletes locally, and the timeout limits
+/// only the wait for the other replicas.
 const QUORUM_MS: u64 = 1_000;
 
 /// Kafka's special timestamps of ListOffsets.
@@ -50,7 +51,8 @@ pub(crate) mod special {
 pub struct PendingOffsets {
     call: Call,
     queries: Vec<OffsetQuery>,
-    /// The results. While a search runs, its element holds the fallback to use if the search finds nothing.
+    /// The result of each query. While a query's file search is running, its element holds the fallback
+    /// result, which is used if the search finds nothing.
     answers: Vec<OffsetAnswer>,
     searching: usize,
 }

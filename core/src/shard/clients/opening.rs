@@ -1,13 +1,13 @@
-//! Decompresses and validates ("opens") compressed batches whose header is not sufficient, before they are
-//! proposed. A helper thread does the work, one job at a time.
+//! Decompresses and validates ("opens") compressed batches that cannot be validated from their header alone.
+//! This happens before they are proposed. A helper thread does the work, one job at a time.
 //!
 //! `chronik_wal::batch::must_open` selects the batches. The job validates the whole batch and corrects its
-//! header, so the shard does not need to read the records. To preserve order, later batches for a Raft group
-//! queue behind one that is being validated.
+//! header, so the shard does not need to read the records. To preserve order, later batches for the same Raft
+//! group queue behind a batch that is being validated.
 //!
-//! Bounded like `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
+//! Bounds, as in `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
 //! belongs to a request with a deadline. A job needs little memory beyond its input, whatever the
-//! decompressed size, and leaves the other helper thread free.
+//! decompressed size. Because only one job runs at a time, the shard's other helper thread stays free.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -75,7 +75,8 @@ impl Opening {
     }
 }
 
-/// Batches for a helper thread to validate. Those without limits are included only to preserve order.
+/// Batches for a helper thread to validate. A batch with `None` for its limits is not validated, and is
+/// included only to preserve order.
 #[derive(Debug)]
 pub struct OpenJob(Vec<(BytesMut, Option<ProduceLimits>)>);
 
@@ -104,7 +105,8 @@ impl OpenJob {
 }
 
 impl ClientRequests {
-    /// Queues the batch if it needs validation or is behind one that does. Otherwise returns it.
+    /// Queues the batch and returns `None` if the batch needs validation, or if an earlier batch of its Raft
+    /// group is still queued. Otherwise returns the batch unchanged.
     pub(crate) fn open_first(
         &mut self,
         context: &mut ShardContext,

@@ -1,11 +1,11 @@
-//! Produce on the shard that owns the partitions: validates each batch, proposes it, waits for its entry, and
-//! replies once.
+//! Handles Produce on the shard that owns the partitions: validates each batch, proposes it, waits for its
+//! entry, and replies once.
 //!
 //! A shard's part of a request (a "slice") is answered when each of its batches has an outcome: rejected,
-//! applied as proposed, or timed out. If the WAL or the memory budget is full, batches wait in `stalled`, in
-//! arrival order, until there is capacity or they time out (`memory.rs`; core/docs/safety.md, rules 4 and 7).
-//! If the cause is a full disk (`space.rs`), they are rejected with KAFKA_STORAGE_ERROR, which clients retry
-//! (rule 5). Batches also wait during a leadership transfer (`waiting_batches.rs`).
+//! applied, or timed out. If the WAL or the memory budget is full, batches wait in `stalled`, in arrival
+//! order, until there is capacity or they time out (`memory.rs`; core/docs/safety.md, rules 4 and 7). If the
+//! disk is full (`space.rs`), batches do not wait, but are rejected with KAFKA_STORAGE_ERROR, which clients
+//! retry (rule 5). Batches also wait during a leadership transfer (`waiting_batches.rs`).
 
 use std::collections::VecDeque;
 
@@ -94,14 +94,14 @@ impl ClientRequests {
                 self.stalled.pop_front();
                 continue;
             };
-            // `is_ready_for` is checked before `has_room`, because it triggers the creation of a larger WAL
-            // segment for a batch that fits no standard one.
+            // Call `is_ready_for` before `has_room`. If the batch is too large for a standard WAL segment,
+            // that call starts the creation of a larger segment.
             let lacks_space = context.lacks_space_for(item.group);
             let has_room = !lacks_space
                 && context.wal.is_ready_for(item.records.len())
                 && context.has_room(item.records.len() as u64)
-                // A batch for a partition that another node leads needs no space, only a response with the
-                // leader.
+                // A batch for a partition that another node leads needs no disk space, because it is only
+                // rejected with a leader hint.
                 && (context.has_space_to_produce() || context.led(item.group).is_err());
             if !has_room && !lacks_space && !context.disk_is_full() {
                 if let Some(first) = self.stalled.front_mut() {

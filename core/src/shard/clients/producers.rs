@@ -1,4 +1,5 @@
-//! The producers of this shard's partitions: DescribeProducers, and the limits at which a leader accepts no more.
+//! Serves DescribeProducers for this shard's partitions, and enforces the limits on the number of producers
+//! and aborted transactions.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::batch::BatchInfo;

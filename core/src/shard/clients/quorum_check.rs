@@ -2,10 +2,11 @@
 //! (core/docs/safety.md, rule 22).
 //!
 //! Latest offsets, epoch end offsets and all group coordinator responses are correct only if this replica is
-//! still the leader. Between two responses from its quorum, another replica may have taken over. Such a
-//! request is served immediately if a quorum has responded within an election timeout, and otherwise after a
-//! quorum responds to a heartbeat sent for the request. A node that was suspended therefore never answers
-//! from its old state, and a quiescent leader contacts its quorum first.
+//! still the leader. Another replica may have taken over since the quorum last responded. A request of these
+//! kinds is therefore served immediately only if a quorum has responded within the last election timeout.
+//! Otherwise the leader sends a heartbeat, and serves the request after a quorum has responded to that
+//! heartbeat. As a result, a node that was suspended never answers from its old state, and a quiescent leader
+//! contacts its quorum first.
 //!
 //! No request waits indefinitely: Raft reports either quorum contact or the loss of leadership within two
 //! election timeouts. Requests for the same Raft group stay in order.
@@ -81,7 +82,8 @@ impl ClientRequests {
             |group: &RaftGroupId| self.contacts.by_group.contains_key(group) || context.lacks_contact(*group);
         match request {
             Request::ListOffsets(queries) => queries.iter().map(|query| query.group).filter(lacks).collect(),
-            // A newer leader may have the records to delete, and clients do not retry OFFSET_OUT_OF_RANGE.
+            // A stale leader would return OFFSET_OUT_OF_RANGE for records that only a newer leader has, and
+            // clients do not retry that error.
             Request::DeleteRecords { items, .. } => {
                 items.iter().map(|item| item.group).filter(lacks).collect()
             }
@@ -97,7 +99,8 @@ impl ClientRequests {
         self.contacts.by_group.remove(&group).unwrap_or_default()
     }
 
-    /// Returns a request if this Raft group was the last one it waited for.
+    /// Records that a request no longer waits for this Raft group. Removes and returns the request if it
+    /// waits for no other Raft group.
     pub(crate) fn take_heard(&mut self, number: u64, group: RaftGroupId) -> Option<(Call, Request)> {
         let waiting = self.contacts.waiting.get_mut(&number)?;
         waiting.missing.remove(&group);

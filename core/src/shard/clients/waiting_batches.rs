@@ -3,12 +3,13 @@
 //! - **Held**: the batch's Raft group temporarily accepts no proposals, because a leadership transfer is in
 //!   progress, the new leader is not known yet, or too much of the log is uncommitted (core/docs/safety.md,
 //!   rule 12). The shard's other Raft groups are not affected.
-//! - **Doubted**: the batch's sequence number does not match the local producer state. Clients treat
-//!   OUT_OF_ORDER_SEQUENCE_NUMBER as data loss, and librdkafka fails the producer permanently. A leader that
-//!   was replaced without noticing has stale producer state, so a batch that follows one accepted by the new
-//!   leader looks out of order. The leader therefore first confirms its leadership with a quorum check that
-//!   starts after the batch arrived. Earlier contact within an election timeout is not enough. The batch is
-//!   then checked again against the current state.
+//! - **Out of sequence** ("doubted"): the batch's sequence number does not match the local producer state.
+//!   Clients treat OUT_OF_ORDER_SEQUENCE_NUMBER as data loss, and librdkafka fails the producer permanently,
+//!   so this error must never be wrong. A leader may have been replaced without noticing. If the new leader
+//!   accepted the producer's previous batch, the next batch looks out of order to the old leader. The leader
+//!   therefore first confirms its leadership with a quorum check that starts after the batch arrived. Earlier
+//!   contact within an election timeout is not enough. The batch is then checked again against the current
+//!   state.
 //!
 //! Bounds: the bytes count against the shard's memory budget, and each batch belongs to a request with a
 //! deadline. Raft reports quorum contact or the loss of leadership within two election timeouts. Order within

@@ -1,9 +1,9 @@
 //! Handles ElectLeaders on shard 0 of the node that received the request.
 //!
 //! The partition's current leader is asked to transfer leadership. The transfer request goes to a shard of
-//! this node, or to shard 0 of another node, which forwards it. It has no response: an election is complete
-//! when the metadata snapshot shows the requested leader. Until then the request is repeated to the current
-//! leader, up to the client's timeout.
+//! this node, or to shard 0 of another node, which forwards it. A transfer request gets no response. Instead,
+//! an election is complete when the metadata snapshot shows the requested leader. Until then, the transfer
+//! request is repeated to the current leader, up to the client's timeout.
 //!
 //! Invariants: the number of pending requests is bounded, and each ends by its deadline.
 
@@ -56,8 +56,8 @@ pub struct Elections {
 
 impl ControllerHost {
     /// Starts the elections of a client request, and returns the leadership transfers that this node must
-    /// perform. The reply is sent when all elections have completed, or at the timeout with the incomplete
-    /// ones.
+    /// perform. The reply is sent when all elections have completed or the request times out. It lists the
+    /// elections that did not complete.
     pub(crate) fn elect(
         &mut self,
         context: &mut ShardContext,

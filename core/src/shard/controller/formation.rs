@@ -1,8 +1,8 @@
 //! Creates this node's replica of the metadata Raft group, by forming a new cluster or joining an existing
 //! one (`metadata/bootstrap.rs` decides which).
 //!
-//! Shard 0 only. A restart during this process is harmless: either Raft group 0 is durable and the process is
-//! complete, or nothing has changed.
+//! Shard 0 only. A restart during this procedure is harmless: either Raft group 0 is already durable and the
+//! procedure is complete, or nothing has changed.
 
 use super::ControllerHost;
 use bytes::Bytes;
@@ -128,8 +128,8 @@ impl ControllerHost {
         Ok(())
     }
 
-    /// Handles a request from another node to this node's shard 0. Returns any leadership transfers that it
-    /// requests.
+    /// Handles a request from another node to this node's shard 0. Returns the leadership transfers that the
+    /// other node asks for, if any.
     pub(crate) fn asked(
         &mut self,
         context: &mut ShardContext,

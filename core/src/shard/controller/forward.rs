@@ -40,8 +40,8 @@ const RESEND_MS: u64 = 2_000;
 /// Retry delay for a request that no active controller can accept yet.
 const RETRY_MS: u64 = 50;
 
-/// Minimum time allowed for a started change to commit, even if the client's timeout is shorter. In Kafka,
-/// too, the timeout covers only the time until the controller starts the change.
+/// Minimum time allowed for a change to commit once it has started, even if the client's timeout is shorter.
+/// This resembles Kafka, where the timeout covers only the time until the controller starts the change.
 const CHANGE_MS_MIN: u32 = 1_000;
 
 /// Time that a coordinator waits for the latest metadata before it retries.
@@ -52,11 +52,11 @@ const METADATA_MS: u32 = 5_000;
 pub(crate) enum Asker {
     /// A connection of this node. A call id of 0 means that no reply is wanted.
     Client(Call),
-    /// This node needs producer ids.
+    /// This node, which requests a block of producer ids.
     ProducerIds,
-    /// This node registers.
+    /// This node, which registers as a broker.
     Registration,
-    /// A coordinator of this node needs metadata as new as its log.
+    /// A coordinator of this node, which needs metadata that is at least as recent as its partition log.
     Coordinator(MetadataWait),
 }
 
@@ -298,8 +298,9 @@ impl ControllerHost {
 
     /// Handles a request that has timed out.
     pub(crate) fn forward_timed_out(&mut self, context: &mut ShardContext, sequence: u64) {
-        // A change is complete once the controller has confirmed it. A catch-up is complete only when this
-        // node has the metadata.
+        // A change request is complete once the active controller has confirmed it. A request to catch up on
+        // the metadata is complete only when this node has applied that metadata, so it times out even if it
+        // was confirmed.
         if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence)
             && forward.request.is_catch_up()
         {

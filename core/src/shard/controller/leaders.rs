@@ -1,14 +1,14 @@
-//! Exchanges partition leaders with the other nodes, and tracks which nodes are reachable. Leader changes are
-//! announced immediately, and all leaders again every few seconds.
+//! Exchanges partition leaders with the other nodes, and tracks which nodes are reachable. A node announces
+//! leader changes immediately. It also announces all partitions that it leads every few seconds, and when
+//! another node comes up.
 //!
 //! ```text
 //! shards of this node ─LeaderEvent─▶ shard 0 ─▶ snapshot of this node
-//!                                        └──▶ Leaders, to every other node that is up: changes, once per step;
-//!                                             all that this node leads, every few seconds and when a node comes up
+//!                                        └──▶ Leaders message to every other node that is up (once per step)
 //! ```
-//! Only the leader's node announces a partition to other nodes, so each event has one source. A follower's
-//! knowledge is used only on its own node. Events for topics that are not in the local metadata yet are kept,
-//! up to a limit, until the topic appears.
+//! Only the leader's node announces a partition to other nodes, so each event has one source. A follower
+//! reports its leader only to its own node. Events for topics that are not in the local metadata yet are
+//! kept, up to a limit, until the topic appears.
 //!
 //! Shard 0 only. Invariants: an event from an older term changes nothing; the absence of a leader is never
 //! announced.
@@ -32,7 +32,8 @@ const EVENTS_PER_MESSAGE_MAX: usize = 2_048;
 /// Maximum number of events kept for unknown topics. Events are repeated every few seconds, so none is lost
 /// permanently.
 const PENDING_MAX: usize = 20_000;
-/// Time after which an unreachable broker is left out of Metadata responses. A process restart takes less.
+/// Time after which an unreachable broker is left out of Metadata responses. This is longer than a process
+/// restart takes.
 const FENCE_AFTER_MS: u64 = 3_000;
 
 /// Leader and reachability state that is not part of the metadata snapshot.
@@ -52,7 +53,7 @@ pub struct KnownLeaders {
 }
 
 impl KnownLeaders {
-    /// Returns when a node last announced its leaders, which only cluster members do.
+    /// Returns when a node last announced its leaders. Only cluster members send these announcements.
     pub(crate) fn heard_at_ms(&self, node: NodeId) -> Option<u64> {
         self.heard.get(&node).copied()
     }

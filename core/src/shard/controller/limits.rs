@@ -19,7 +19,8 @@ use crate::shard::context::ShardContext;
 /// would wait behind it.
 const CHANGE_BYTES_MAX: u64 = 16 << 20;
 
-/// A node sends a request again after 2 s without a response, or when the controller changes.
+/// Time within which a node may resend a request. It resends after 2 s without a response, or when the active
+/// controller changes.
 const RESENT_WITHIN_MS: u64 = 5_000;
 
 /// When the remembered admin requests were applied, oldest first (monotonic ms).
@@ -36,7 +37,8 @@ impl ControllerHost {
         if !commands.iter().any(grows) {
             return None;
         }
-        // The log since the image counts in full, deletions included. A new image makes the estimate exact.
+        // The estimate is the size of the last image plus all log entries since, even those that delete
+        // something. Writing a new image makes the estimate exact.
         let image = context.driver.state(RaftGroupId::METADATA).map_or(0, |state| state.snapshot_data.len());
         let pending: u64 = self.plans.values().filter(|plan| !plan.applied).map(|plan| plan.bytes).sum();
         if image as u64 + self.bytes_since_image + pending + bytes <= context.limits.metadata_bytes_max {
@@ -46,7 +48,7 @@ impl ControllerHost {
         Some(Limit::MetadataSize)
     }
 
-    /// Reports what a change that was just applied has evicted from the metadata.
+    /// Counts a limit hit if the change that was just applied evicted an entry from the metadata.
     pub(super) fn note_evictions(&mut self, context: &ShardContext, change: &Change) {
         match change {
             Change::BrokerUnregistered(_) if self.state.departed_count() == DEPARTED_KEPT_MAX => {
@@ -56,7 +58,7 @@ impl ControllerHost {
                 let (times, now_ms) = (&mut self.request_times.0, context.now.mono_ms);
                 times.push_back(now_ms);
                 let evicted = if times.len() > REQUESTS_KEPT_MAX { times.pop_front() } else { None };
-                // Only requests of other nodes are sent again.
+                // Only other nodes resend requests, so the eviction is harmless if none is connected.
                 if evicted.is_some_and(|at_ms| now_ms < at_ms + RESENT_WITHIN_MS)
                     && !context.nodes_up.is_empty()
                 {

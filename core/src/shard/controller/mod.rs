@@ -1,9 +1,11 @@
 //! The controller on shard 0: runs the metadata quorum, publishes the metadata snapshot to all shards, and
 //! handles change requests.
 //!
-//! On every node, the metadata state follows the committed log of Raft group 0. On the active controller, a
-//! [`Controller`] plans changes ahead of that state. A plan is proposed as one batch. It is answered when its
-//! entry is applied and the partitions it created have leaders, or when the request times out.
+//! On every node, the metadata state is built from the committed log of Raft group 0. On the active
+//! controller, a [`Controller`] turns each request into a *plan*: the metadata commands to commit, and the
+//! response to send. Each plan takes the earlier, uncommitted plans into account, and is proposed as one
+//! batch. The response is sent when the plan's entry is applied and the partitions that it created have
+//! leaders, or when the request times out.
 //!
 //! Reading order:
 //! - `forward.rs`: forwarding requests to the active controller
@@ -19,8 +21,8 @@
 //! - `recency.rs`: metadata freshness
 //!
 //! Invariants: a snapshot is published at most once per step, and before the responses that depend on it.
-//! Metadata reads never wait for the quorum. Only a leader that has applied an entry of its own term plans
-//! changes.
+//! Metadata reads never wait for the quorum. A leader plans changes only after it has applied an entry of its
+//! own term.
 
 pub mod elections;
 pub mod formation;
@@ -69,7 +71,8 @@ use crate::shard::controller::proposals::PendingPlan;
 /// Minimum interval between log messages about why this node cannot join its cluster.
 const COMPLAIN_EVERY_MS: u64 = 5_000;
 
-/// A snapshot that is published once the commit index that covers it is durable on this node.
+/// A metadata snapshot that waits to be published. It is published once this node has durably stored a commit
+/// index that covers all its entries.
 struct Unpublished {
     turn: TurnNumber,
     snapshot: Arc<Snapshot>,
@@ -105,7 +108,8 @@ pub struct ControllerHost {
     id_waiters: VecDeque<(Call, u64)>,
     random: SmallRng,
     bytes_since_image: u64,
-    /// Whether a change was rejected because of a size estimate that a new image would lower.
+    /// Whether a new metadata image should be written. Set when a change is rejected because of the estimated
+    /// metadata size, since a new image may lower the estimate.
     wants_image: bool,
     request_times: limits::RequestTimes,
     /// The last entry in `state`. Entries applied during startup are not applied again.
@@ -120,7 +124,7 @@ pub struct ControllerHost {
     pub(super) recency: Arc<Recency>,
     /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
-    /// A node that reported that this node was removed from the cluster. Never reset, because the report is
+    /// The node that reported that this node was removed from the cluster. Never reset, because the report is
     /// based on committed metadata.
     pub(super) expelled_by: Option<NodeId>,
     /// A human-readable reason that this node is not yet, or no longer, a member of a cluster.
@@ -132,7 +136,7 @@ pub struct ControllerHost {
 }
 
 impl ControllerHost {
-    /// Creates a host from the state as of the last applied entry of Raft group 0.
+    /// Creates the controller host from the metadata state as of the last applied entry of Raft group 0.
     #[must_use]
     pub fn new(
         state: MetadataState,
@@ -196,8 +200,8 @@ impl ControllerHost {
         self.bytes_since_image = bytes;
     }
 
-    /// Returns the WAL write after which all applied changes are published, or `None` if the latest changes
-    /// are not in a snapshot yet.
+    /// Returns the WAL write that must be durable before all applied changes are published. Returns `None` if
+    /// the latest changes are not in a snapshot yet.
     fn published_with(&self) -> Option<TurnNumber> {
         let newest = self.unpublished.back().map_or(TurnNumber::default(), |newest| newest.turn);
         self.changes.is_empty().then_some(newest)

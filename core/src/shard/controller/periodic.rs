@@ -18,7 +18,8 @@ use crate::shard::context::ShardContext;
 const RUN_EVERY_MS: u64 = 200;
 
 impl ControllerHost {
-    /// Sets the time of the next [`ControllerHost::run_periodic_tasks`], unless it is due earlier.
+    /// Schedules [`ControllerHost::run_periodic_tasks`] to run in `ms` milliseconds, unless it is already
+    /// scheduled to run earlier.
     pub(crate) fn run_tasks_within(&mut self, context: &mut ShardContext, ms: u64) {
         let at_ms = context.now.mono_ms + ms;
         if self.tasks_at_ms.is_some_and(|set_ms| set_ms <= at_ms) {
@@ -36,8 +37,8 @@ impl ControllerHost {
         if let Some(at_ms) = self.tasks_at_ms.take() {
             context.timers.remove(&(at_ms, Timer::Controller));
         }
-        // ORDER: run before membership changes, because after them a single node can no longer assume that
-        // its metadata is complete (`recency.rs`).
+        // ORDER: check metadata freshness before changing the membership. A single node may assume that its
+        // metadata is complete only while it is the only member (`recency.rs`).
         let may_lag = self.stay_recent(context);
         self.bootstrap(context);
         self.register(context);
@@ -113,7 +114,8 @@ impl ControllerHost {
         match next_step(configuration, &target, &members) {
             Step::Wait => {}
             Step::Reached if is_complete => {}
-            // The pending change may add or remove a member for an outdated target.
+            // A membership change is still in progress. It may have been proposed for an earlier target, and
+            // may move the membership away from the current one.
             Step::Reached if context.driver.is_changing_members(group) => {}
             Step::Reached => {
                 let Some(controller) = &mut self.controller else { return };

@@ -1,8 +1,8 @@
 //! Commits plans through the metadata log. Plans are proposed in order, each as one batch, and answered once.
 //!
 //! While the WAL is full or a leadership transfer is in progress, plans wait in creation order, because each
-//! depends on the earlier ones. When leadership is lost, unapplied plans are dropped here and their requests
-//! are retried with the next leader.
+//! depends on the earlier ones. When this node loses leadership, it drops the unapplied plans, and their
+//! requests are retried with the next leader.
 
 use super::ControllerHost;
 use chronik_raft::driver::Proposal;
@@ -28,9 +28,9 @@ use crate::shard::partition::{Waiter, Waiting};
 /// controller, and are retried.
 pub(super) const PLANS_MAX: usize = 10_000;
 
-/// Maximum time that a response waits for newly created partitions to elect leaders. Kafka does not wait.
-/// Waiting saves a retry for a client that writes to a new topic immediately, but it must be limited because
-/// a topic whose replicas are down has no leader until they return.
+/// Maximum time that a response waits for newly created partitions to elect leaders. Kafka does not wait. The
+/// wait saves a retry for a client that writes to a new topic immediately. It must be limited, because a
+/// topic whose replicas are down has no leader until they return.
 const LEADERS_WAIT_MS: u64 = 1_000;
 
 /// Retry delay for plans that could not be proposed.
@@ -68,8 +68,8 @@ pub(super) struct PendingPlan {
     /// Whether the reply was computed without recent quorum contact, so that a newer leader may have
     /// different state.
     is_unsure: bool,
-    /// The WAL write after which the snapshot that includes this plan is published; `None` until there is
-    /// such a snapshot.
+    /// The WAL write that must be durable before the snapshot with this plan's changes is published. `None`
+    /// until there is such a snapshot.
     pub(super) published_with: Option<TurnNumber>,
     deadline_ms: u64,
 }
@@ -98,14 +98,15 @@ impl ControllerHost {
         let number = context.number();
         let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
         let applied = plan.commands.is_empty();
-        // A former leader may answer DescribeQuorum, because the response says which leader it is from.
+        // DescribeQuorum needs no quorum contact. Its response names the leader that produced it, so a
+        // response from a former leader is not misleading.
         let asks_who_leads = matches!(plan.response, ControllerReply::DescribeQuorum(_));
         let is_unsure = applied && !asks_who_leads && context.lacks_contact(RaftGroupId::METADATA);
         if is_unsure {
             context.driver.ask_quorum(RaftGroupId::METADATA);
         }
-        // The reply may depend on changes that are applied but not yet published, such as a request that an
-        // earlier leader already executed.
+        // The reply may depend on changes that are applied but not yet published, for example if an earlier
+        // leader already executed the same request.
         let published = self.published_with();
         let rests_on = self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
         let pending = PendingPlan {
@@ -242,7 +243,7 @@ impl ControllerHost {
         sure.into_iter().for_each(|number| self.finish_plan(context, number));
     }
 
-    /// Answers a plan that is applied, published and whose partitions have leaders.
+    /// Answers a plan if it is applied and published, and its partitions have leaders.
     pub(super) fn finish_plan(&mut self, context: &mut ShardContext, number: u64) {
         let durable = context.wal.durable_turn();
         let Some(plan) = self.plans.get(&number) else { return };

@@ -45,7 +45,7 @@ pub struct QuorumMember {
     pub directory: Uuid,
     /// Whether the member is a voter. Otherwise it is a learner that is catching up.
     pub is_voter: bool,
-    /// The last entry that it is known to have.
+    /// The last entry that the member is known to have.
     pub matched: RaftIndex,
     /// Whether the member is currently reachable.
     pub is_heard: bool,

@@ -1,6 +1,6 @@
-//! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 queries the
-//! members of the metadata quorum, and tells all shards until when they may rely on the published metadata
-//! (`metadata/recency.rs`).
+//! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 asks the
+//! members of the metadata quorum where their logs end (a "survey"). From the responses, it tells all shards
+//! until when they may rely on the published metadata (`metadata/recency.rs`).
 //!
 //! Shard 0 only, and only if authorization is enabled. Invariant: only published metadata is confirmed as
 //! fresh.
@@ -17,7 +17,8 @@ use crate::shard::context::ShardContext;
 use crate::shard::message::{PeerMessage, PeerOut};
 
 impl ControllerHost {
-    /// Sets the shared state that says how long clients may be authorized with this node's metadata.
+    /// Sets the shared freshness state, which records how long clients may be authorized with this node's
+    /// metadata.
     pub fn keep(&mut self, recency: Arc<Recency>) {
         self.recency = recency;
     }
@@ -31,8 +32,8 @@ impl ControllerHost {
         }
         let group = RaftGroupId::METADATA;
         let Some(own) = context.driver.state(group).map(|state| state.peer) else { return true };
-        // ORDER: a new member is added to the replica assignment before it joins the Raft group, and until it
-        // joins, nothing is committed without this node.
+        // ORDER: a new member is added to the replica assignment before it joins the Raft group. While this
+        // node is the only member, nothing can be committed without it, so its metadata is complete.
         let is_alone = self.state.metadata_replicas().replicas.len() <= 1
             && context.driver.is_quorum(group, |peer| peer == own);
         if is_alone {
@@ -70,14 +71,16 @@ impl ControllerHost {
         }
     }
 
-    /// Confirms freshness if the latest survey proves it.
+    /// Confirms freshness if, in the latest survey, a quorum of the members had no entries beyond those
+    /// published on this node.
     fn judge_survey(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
         let (readable, Some(survey)) = (self.readable(), &self.survey) else { return };
         let configured = context.driver.state(group).map(|state| state.configuration_index);
-        // A snapshot published in this step reaches the shards only at the end of the step. The Raft
-        // configuration must be published too, because a majority of newer members may lack entries that are
-        // not published here.
+        // A snapshot published in this step reaches the shards only at the end of the step, so it does not
+        // count yet. The entry that set the current Raft configuration must be published too. Otherwise a
+        // majority of the new members could respond, and still lack committed entries that this node has not
+        // published.
         let is_settled = context.out.publish.is_none() && configured.is_some_and(|index| index <= readable);
         if is_settled && context.driver.is_quorum(group, |peer| survey.ended_by(peer, readable)) {
             self.recency.confirm(survey.asked_ms());
@@ -88,7 +91,7 @@ impl ControllerHost {
     pub(super) fn tell_log_end(&mut self, context: &mut ShardContext, from: NodeId, ask: u64) {
         let group = RaftGroupId::METADATA;
         let peer = context.driver.state(group).map(|state| state.peer);
-        // A node without a replica of the metadata log does not count, so it does not respond.
+        // A node without a replica of the metadata log is not part of any quorum, so it does not respond.
         if let Some((peer, end)) = peer.zip(context.driver.last_index(group)) {
             self.answer_node(context, from, ask, &Answer::LogEnd { peer, end });
         }

@@ -3,11 +3,12 @@
 //!
 //! A node resends a request if it gets no response for a while, so a controller that was suspended can
 //! receive both copies at once. A request that changed something is recognized by its id in the metadata log
-//! (core/docs/safety.md, rule 21). A rejected request leaves no trace there, so its duplicate could succeed
-//! just after the client received the rejection.
+//! (core/docs/safety.md, rule 21). A rejected request is not recorded in that log. Without this module, its
+//! duplicate could succeed just after the client received the rejection.
 //!
-//! Runs on shard 0 with the controller, and does no I/O. Invariants: entries are bounded in number and age.
-//! They are dropped when leadership is lost, because the next leader plans resent requests itself.
+//! Runs on shard 0 with the controller, and does no I/O. Invariants: the remembered responses are bounded in
+//! number and age. They are dropped when leadership is lost, because the next leader plans resent requests
+//! itself.
 
 use std::collections::VecDeque;
 
@@ -20,8 +21,8 @@ const REMEMBERED_MAX: usize = 1_000;
 /// Maximum total size of the remembered responses.
 const REMEMBERED_BYTES_MAX: usize = 4 << 20;
 
-/// Time for which a response is remembered. A duplicate arrives sooner, because both copies were sent before
-/// the response arrived and are queued on the same peer connection.
+/// Time for which a response is remembered. A duplicate arrives well within this time, because it was sent
+/// before the response arrived, over the same peer connection as the original.
 const REMEMBERED_MS: u64 = 30_000;
 
 #[derive(Debug)]
@@ -100,6 +101,6 @@ mod tests {
         refusals.note(NODE, last + 1, Bytes::from(vec![0; REMEMBERED_BYTES_MAX]), 0);
         assert_eq!((refusals.find(NODE, last, 0), refusals.recent.len()), (None, 1));
         refusals.note(NODE, last + 2, Bytes::from(vec![0; REMEMBERED_BYTES_MAX + 1]), 0);
-        assert_eq!((refusals.recent.len(), refusals.bytes), (0, 0), "too long to be remembered");
+        assert_eq!((refusals.recent.len(), refusals.bytes), (0, 0), "a response above the size limit is not remembered");
     }
 }

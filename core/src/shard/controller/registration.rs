@@ -15,8 +15,8 @@ const TRY_MS: u32 = 3_000;
 /// Initial and maximum delay between attempts.
 const BACKOFF_MS: (u64, u64) = (100, 5_000);
 
-/// Time without an active controller after which the node logs a warning. An election takes less, if one is
-/// possible.
+/// Time without an active controller after which the node logs a warning. A successful election takes less
+/// time than this.
 const LEADER_MS: u64 = 2_000;
 
 /// The state of this node's registration attempts.
@@ -96,7 +96,8 @@ impl ControllerHost {
         self.register(context);
     }
 
-    /// Handles the end of a registration attempt. Success is determined from the metadata.
+    /// Handles the end of a registration attempt. Whether it succeeded is read from the metadata, not from
+    /// the reply.
     pub(crate) fn registration_answered(&mut self, context: &mut ShardContext, reply: &ControllerReply) {
         let now_ms = context.now.mono_ms;
         let registration = &mut self.registration;

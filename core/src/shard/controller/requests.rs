@@ -12,8 +12,8 @@ use crate::metadata::state::Broker;
 use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 
-/// A node counts as alive for this long after its last message. Until then, a node with the same id and
-/// another data directory cannot register.
+/// A node counts as alive for this long after its last message. During that time, no node with the same id
+/// and another data directory can register.
 const ALIVE_MS: u64 = 6_000;
 
 impl ControllerHost {
@@ -147,8 +147,8 @@ impl ControllerHost {
         })
     }
 
-    /// Returns the rejection if a node may not register: it was removed, or a node with the same id and
-    /// another data directory is alive (core/docs/safety.md, rule 8).
+    /// Returns the rejection if a node may not register. That is the case if the node was removed, or if a
+    /// live node has the same id and another data directory (core/docs/safety.md, rule 8).
     fn refuses_registration(&self, node: NodeId, broker: &Broker, now_ms: u64) -> Option<ControllerReply> {
         if self.state.is_departed(&broker.directory) {
             let why =

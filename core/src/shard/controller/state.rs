@@ -64,8 +64,8 @@ impl ControllerHost {
         }
     }
 
-    /// Warns about a replication factor of 2, which users carry over from Kafka, where it survives the loss
-    /// of a broker.
+    /// Warns about a replication factor of 2. Users carry this setting over from Kafka, where it tolerates
+    /// the loss of one broker. With Raft it does not, because a majority of two replicas is both.
     fn warn_of_two_replicas(&self, topic: &Topic) {
         let has_two = topic.partitions.first().is_some_and(|partition| partition.replicas.len() == 2);
         if has_two && self.leads() && !topic.is_internal() {
@@ -76,13 +76,14 @@ impl ControllerHost {
         }
     }
 
-    /// Updates the nodes of Raft group 0's members, which are needed to route its messages.
+    /// Updates the mapping from the members of Raft group 0 to their nodes, which is needed to route the
+    /// group's messages.
     pub(crate) fn name_metadata_members(&mut self, context: &mut ShardContext) {
         let replicas = &self.state.metadata_replicas().replicas;
         let members: Vec<Replica> =
             replicas.iter().map(|member| Replica { node: member.node, peer: member.peer }).collect();
-        // A single node has no listed member before its first registration. The founding members of a cluster
-        // are listed from the start.
+        // In a single-node cluster, the list is empty until the node first registers. In a larger cluster,
+        // the founding members are listed from the start.
         if !members.is_empty() {
             context.members_placed(RaftGroupId::METADATA, members);
         }
@@ -134,10 +135,10 @@ impl ControllerHost {
 
     /// Writes the commit index of Raft group 0 to the WAL.
     ///
-    /// ORDER: call this before anything acts on these entries. At startup, a Raft group that is not in the
-    /// metadata is treated as belonging to a deleted topic. If the entry that created the group were not
-    /// known to be committed, the group would be deleted with its acknowledged records. A sole voter needs no
-    /// commit index, because its whole log is committed.
+    /// ORDER: call this before anything acts on these entries. At startup, the metadata is built only from
+    /// entries that are known to be committed, and a Raft group that is not in the metadata is treated as
+    /// belonging to a deleted topic. Without the commit index, a new partition could therefore be deleted
+    /// with its acknowledged records. A sole voter needs no commit index, because its whole log is committed.
     pub(crate) fn keep_metadata_commit(&mut self, context: &mut ShardContext, entries: &[LogEntry]) {
         let group = RaftGroupId::METADATA;
         let voters =

@@ -1,8 +1,9 @@
 //! Appends coordinators' records to their partitions, and keeps those partitions short.
 //!
-//! Appends are proposed in token order, and reported when their entry is applied. They wait while there is no
-//! capacity, and while the live state is about to be rewritten. A partition's size is bounded by rewriting
-//! the live state at its end and moving the log start there.
+//! Appends are proposed in the order of their tokens, and reported to the coordinator when their entry is
+//! applied. They wait while there is no memory or WAL space, and while the live state (the coordinator's
+//! current state, as records) is about to be rewritten. To bound a partition's size, the live state is
+//! written at the end of the log, and the log start offset is moved to the first of those records.
 
 use bytes::Bytes;
 use chronik_raft::driver::Proposal;
@@ -22,10 +23,10 @@ use crate::shard::partition::{Waiter, Waiting};
 
 /// Maximum record bytes in one batch of the live state.
 const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
-/// Maximum record bytes in one batch of an append, which should be atomic. The target assignments of about
-/// 100,000 members fit.
+/// Maximum record bytes in one batch of an append. The limit is high because an append is atomic only if it
+/// fits in one batch. It is enough for the target assignments of about 100,000 members.
 const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;
-/// The waiter used for rewrites of the live state, which nothing waits for.
+/// The placeholder waiter for rewrites of the live state, because no request waits for them.
 const NOT_AWAITED: Waiting = Waiting::Coordinator { token: 0 };
 
 /// An append that has not been proposed yet.
@@ -62,14 +63,15 @@ impl<C: Coordinator> Host<C> {
 }
 
 impl<C: Coordinator> Coordinators<C> {
-    /// Proposes the waiting appends, oldest first, while there is capacity. Coordinators must not use up the
-    /// segment that the WAL needs in order to recycle others (core/docs/safety.md, rule 4).
+    /// Proposes the waiting appends, oldest first, while there is capacity. Coordinators must wait for
+    /// capacity too, because the WAL needs one spare segment in order to recycle the others
+    /// (core/docs/safety.md, rule 4).
     pub(super) fn append_waiting(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let at_least_bytes = context.limits.coordinator_log_bytes;
         loop {
             let Some(host) = self.hosts.get_mut(&group) else { return };
-            // The appends in flight complete within a WAL write or two. Then the live state is rewritten, and
-            // appending resumes.
+            // A rewrite of the live state is due, and it waits for the appends in flight. They complete
+            // within a WAL write or two. Appending resumes after the rewrite.
             if host.has_given_up() || (host.is_log_long(at_least_bytes) && host.in_flight > 0) {
                 return;
             }
@@ -206,12 +208,12 @@ impl<C: Coordinator> Coordinators<C> {
         self.busy.insert(group);
     }
 
-    /// Rewrites the live state at the end of a log that has grown long, and moves the log start there.
+    /// If the log has grown long, appends the live state and moves the log start offset to its first record.
     ///
     /// ORDER: runs only while no append is in flight, so that every record below the new log start is
-    /// reflected in the live state. The log start entry follows the state in the log, so once it is
-    /// committed, the whole state is too. No marker may be in flight either, because the rewritten records of
-    /// its transaction would come after it.
+    /// reflected in the live state. The entry that moves the log start follows the live state in the log.
+    /// Once that entry is committed, the whole state is therefore committed too. No transaction marker may be
+    /// in flight either, because the rewritten records of its transaction would end up after the marker.
     pub(super) fn shorten_log(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if host.in_flight > 0 || !host.is_log_long(context.limits.coordinator_log_bytes) {
@@ -245,7 +247,8 @@ impl<C: Coordinator> Coordinators<C> {
     }
 }
 
-/// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they fit no standard one.
+/// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they do not fit in a standard
+/// segment.
 fn has_room(context: &mut ShardContext, bytes: u64) -> bool {
     context.has_room(bytes) || (context.wal.is_ready_for(bytes as usize) && context.has_room(bytes))
 }

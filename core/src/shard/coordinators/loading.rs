@@ -18,8 +18,8 @@ use crate::shard::{Job, JobOwner};
 const LOAD_BYTES: usize = 1 << 20;
 
 impl<C: Coordinator> Coordinators<C> {
-    /// Reads the next chunk of a coordinator's log, if it is loading. At the end of the log, may return a
-    /// wait for which the caller must request newer metadata.
+    /// Reads the next chunk of a coordinator's log, if the coordinator is loading. Returns a [`MetadataWait`]
+    /// if the whole log is loaded and refers to unknown topics. The caller must then request newer metadata.
     pub(crate) fn load(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Option<MetadataWait> {
         let partition = context.partitions.get_mut(&group)?;
         let host = self.hosts.get_mut(&group)?;

@@ -3,13 +3,16 @@
 //! A coordinator is a pure state machine ([`Coordinator`]). Its host provides the partition log, the clock
 //! and the metadata. When this shard becomes the partition's leader, the committed log is replayed into the
 //! coordinator in chunks, to keep steps short (`loading.rs`). The coordinator then serves requests. Its
-//! records are appended to the partition like any batch, and it is notified when their entry is applied
-//! (`appends.rs`; core/docs/safety.md, rules 11 and 12). Requests that refer to unknown topics wait for newer
-//! metadata (`topics.rs`).
+//! records are appended to the partition like any batch, and the coordinator is notified when their entry is
+//! applied (`appends.rs`; core/docs/safety.md, rules 11 and 12). Requests that refer to unknown topics wait
+//! for newer metadata (`topics.rs`).
 //!
-//! There are three kinds: `groups.rs`, `transactions.rs`, and `shares.rs` for share groups. Each implements
-//! [`Coordinator`] and has its own [`Coordinators`]. [`AllCoordinators`] holds all three. A partition belongs
-//! to at most one kind, and the other kinds ignore its events.
+//! The coordinator's *live state* is its current state, encoded as records. To keep the log short, the host
+//! occasionally appends the live state and deletes everything before it.
+//!
+//! There are three kinds of coordinators: `groups.rs`, `transactions.rs`, and `shares.rs` for share groups.
+//! Each implements [`Coordinator`] and has its own [`Coordinators`]. [`AllCoordinators`] holds all three. A
+//! partition belongs to at most one kind, and the other kinds ignore its events.
 //!
 //! Invariant: a response is sent only after the state that it depends on is committed.
 
@@ -79,7 +82,7 @@ pub(super) trait Coordinator {
     fn next_deadline_ms(&self) -> Option<u64>;
     /// Takes the actions for the host to execute, in order.
     fn take_actions(&mut self) -> Vec<Action<Self::Response>>;
-    /// Returns the whole state as records.
+    /// Returns the live state: the coordinator's whole current state as records.
     fn live_records(&self) -> Vec<Record>;
     /// Returns the records of open transactions, which are not among the live records.
     fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
@@ -106,7 +109,7 @@ pub(super) trait Coordinator {
     fn reply_of_all(responses: Vec<Self::Response>) -> Reply;
     /// Sends a response to another node.
     fn tell_node(_context: &mut ShardContext, _node: NodeId, _response: Self::Response) {}
-    /// Converts a response to the error code for a partition leader's verification request.
+    /// Converts a response to the error code that answers a partition leader's verification request.
     fn word(_response: &Self::Response) -> ErrorCode {
         ErrorCode::UnknownServerError
     }
@@ -138,7 +141,8 @@ struct Host<C: Coordinator> {
     live_bytes: u64,
     /// Requests that refer to topics which are not in the local metadata but may exist.
     doubtful: BTreeMap<u64, (Asker, C::Request)>,
-    /// Whether a batch could not be read. If so, the live state must not replace the log.
+    /// Whether some batch of the log could not be read. If so, the live state is incomplete and must not
+    /// replace the log.
     incomplete: bool,
 }
 
@@ -230,8 +234,8 @@ impl<C: Coordinator> Coordinators<C> {
         self.hosts.remove(&group);
     }
 
-    /// Handles a request for the coordinator of one partition. If it refers to unknown topics, it waits, and
-    /// the caller must request newer metadata with the returned value.
+    /// Handles a request for the coordinator of one partition. A request that refers to unknown topics is
+    /// held, and a [`MetadataWait`] is returned. The caller must then request newer metadata for that wait.
     pub(super) fn request(
         &mut self,
         context: &mut ShardContext,
@@ -314,8 +318,8 @@ impl<C: Coordinator> Coordinators<C> {
     }
 
     /// During shutdown, deactivates each coordinator whose appends have all completed. Clients that wait for
-    /// other members of their group get an error. Returns true if any coordinator was deactivated and needs
-    /// to run.
+    /// other members of their group get an error. Returns true if any coordinator was deactivated, in which
+    /// case the caller must run the coordinators to send those errors.
     pub(super) fn end_those_done(&mut self, context: &mut ShardContext) -> bool {
         let is_done = |(group, host): &(&RaftGroupId, &Host<C>)| {
             let writes = host.in_flight > 0 || !host.waiting.is_empty() || self.busy.contains(group);

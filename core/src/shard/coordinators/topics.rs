@@ -2,14 +2,14 @@
 //!
 //! This node may become a partition's leader before it has all the metadata that the previous leader had. An
 //! unknown topic is then either deleted or new. To find out, the node sends an empty request to the active
-//! controller. That request completes once this node has published all metadata that was committed when it
-//! was sent.
+//! controller. That request completes once this node has published all metadata that was committed when the
+//! request was sent.
 //! ```text
 //! log loaded ─▶ does it refer to unknown topics? ──no──────────────────────────────────▶ active
 //!                └─yes─▶ CatchingUp ─AskMetadata─▶ shard 0 ─▶ active controller ─MetadataKnown─▶ active, without deleted topics
 //! ```
-//! The same applies to a request that refers to an unknown topic, because its client may have just created
-//! the topic through another node.
+//! A client request that refers to an unknown topic waits in the same way, because the client may have just
+//! created the topic through another node.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ use crate::shard::context::ShardContext;
 /// Time without a response after which the request to the active controller is repeated.
 const ASK_AGAIN_MS: u64 = 5_000;
 
-/// Identifies a coordinator, or a request to it, that waits until the local metadata includes everything that
-/// was committed when the wait began.
+/// Identifies a coordinator, or a request to a coordinator, that is waiting for newer metadata. The wait ends
+/// when the local metadata includes everything that was committed when the wait began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetadataWait {
     /// The coordinator's shard.

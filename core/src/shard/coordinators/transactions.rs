@@ -135,8 +135,9 @@ impl Coordinators<TransactionCoordinator> {
     ) -> Option<MetadataWait> {
         let Candidate { group, number, id, producer, topic, partition, adds } = candidate;
         let asker = Asker::Leader { node, group, producer_id: producer.id, number };
-        // The coordinator resolves the name in this node's metadata. The Raft group, whose id is never reused,
-        // shows whether that is the leader's topic. If not, one of the two nodes is behind, and the client retries.
+        // The coordinator looks up the topic name in this node's metadata, where the name may refer to a
+        // deleted or recreated topic. Raft group ids are never reused, so comparing them shows whether both
+        // nodes mean the same topic. If they do not, one node's metadata is outdated, and the client retries.
         let known = context.snapshot.topic(&topic).and_then(|topic| topic.partition(partition));
         if known.is_none_or(|known| known.group != group) && !is_planted(Bug::VerifiedByName) {
             self.tell(context, asker, TransactionAnswer::Refused(ErrorCode::CoordinatorNotAvailable));

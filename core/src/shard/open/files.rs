@@ -32,7 +32,8 @@ pub(super) struct OpenedGroup {
 }
 
 impl OpenedGroup {
-    /// Deducts the entries from `budget`. If they do not fit, first writes the committed ones to the files.
+    /// Deducts the size of the entries from `budget`. If they do not fit, first writes the committed entries
+    /// to the files.
     pub(super) fn fit(
         mut self,
         disk: &dyn Disk,
@@ -69,8 +70,8 @@ pub(super) fn remove_files(
     }
 }
 
-/// Returns the WAL entries of a Raft group with corrupt files, or none if they are too large to keep in
-/// memory.
+/// Returns the WAL entries of a Raft group whose files are corrupt. Returns an empty list if the entries are
+/// too large to keep in memory.
 pub(super) fn few_entries(
     disk: &dyn Disk,
     seed: &ShardSeed,
@@ -141,8 +142,8 @@ pub(super) fn is_sole_voter(state: &GroupState) -> bool {
     chronik_raft::voters(&state.configuration).is_some_and(|voters| voters == [state.peer])
 }
 
-/// Returns whether applying the entry would change the Raft group's state, which means that the crash
-/// happened before the new state was durable.
+/// Returns whether applying the entry would change the Raft group's stored state. If so, the crash happened
+/// before the entry's effect on that state was durable.
 fn changes_state(entry: &LogEntry, state: &GroupState) -> bool {
     match entry.kind {
         EntryKind::LogStart => entry.payload_offset() > Some(state.log_start.offset),
@@ -151,8 +152,9 @@ fn changes_state(entry: &LogEntry, state: &GroupState) -> bool {
     }
 }
 
-/// Writes committed entries to the files; the rest stays in memory. It stops on a full disk, and before an entry
-/// that changes `state`, because entries in the files are not applied again (core/docs/safety.md, rules 10 and 13).
+/// Writes committed entries to the files. Stops early if the disk is full. Also stops before an entry that
+/// changes `state`, because entries in the files are not applied again (core/docs/safety.md, rules 10 and
+/// 13). Entries that are not written stay in memory.
 fn append_all(
     disk: &dyn Disk,
     files: &mut PartitionLog,
@@ -184,8 +186,8 @@ mod tests {
     use super::*;
     use crate::shard::topics::metadata_identity;
 
-    /// Returns the index of the last entry that recovery writes to the files, given three entries with `kind`
-    /// in the middle.
+    /// Recovers three entries, the second of which has type `kind`. Returns the index of the last entry that
+    /// recovery writes to the files.
     fn written(kind: EntryKind, state: &GroupState) -> u64 {
         let entry = |(index, kind)| LogEntry {
             index: RaftIndex(index),

@@ -34,7 +34,7 @@ impl MetadataLog {
     /// Reads the metadata log. An empty directory gives an empty state.
     ///
     /// # Errors
-    /// If the log is corrupt, because a node must not guess which topics it has.
+    /// If the log is corrupt. This is fatal because a node must not guess which topics it has.
     pub fn open(disk: &dyn Disk, seed: &ShardSeed, recovered: &mut Recovered) -> Result<Self, OpenError> {
         if let Some(reason) = recovered.damage.reason(RaftGroupId::METADATA) {
             return Err(OpenError::Metadata(format!(

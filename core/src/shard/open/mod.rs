@@ -3,9 +3,9 @@
 //! ```text
 //! recover_wal (each shard)  ─▶  MetadataLog::open (Raft group 0 on shard 0: the cluster metadata)  ─▶  Shard::open (each)
 //! ```
-//! Recovery blocks, runs before anything is served, and does all I/O through [`Disk`], so the simulator
-//! restarts shards with the same code. Memory stays bounded: committed WAL entries beyond the budget are
-//! written to the partition files as they are read.
+//! Recovery is blocking, and runs before anything is served. It does all I/O through [`Disk`], so the
+//! simulator restarts shards with the same code. Memory stays bounded: committed WAL entries that exceed the
+//! memory budget are written to the partition files as they are read.
 //!
 //! Nothing is deleted before the metadata is known (core/docs/safety.md, rule 19). A Raft group that is in
 //! the WAL but not in the metadata belongs to a deleted topic.
@@ -104,7 +104,7 @@ impl ShardSeed {
     }
 }
 
-/// Reads a shard's WAL, after adding the batches of its write cache.
+/// Recovers a shard's WAL, after adding to it the batches from the shard's write cache.
 ///
 /// # Errors
 /// If the disk fails or the WAL belongs to another node. Corruption is reported in the returned value
@@ -125,23 +125,24 @@ pub struct MetadataPart {
 /// A corrupt replica, which is not served. Its recovered data stays in the WAL for `log repair`.
 #[derive(Debug)]
 pub(crate) struct Damaged {
-    /// The identity of its files, which are moved aside when the replica is removed. The metadata may no
-    /// longer contain the partition by then.
+    /// The identity of the replica's files, needed to move them aside when the replica is removed. It is
+    /// stored here because the metadata may no longer contain the partition by then.
     pub(crate) identity: PartitionIdentity,
     /// A description of the corruption.
     pub(crate) reason: String,
     /// The replica's peer id. The replica never restarts under this id (core/docs/safety.md, rule 8).
     pub(crate) peer: PeerId,
-    /// Its latest Raft state, which is rewritten to the WAL before its segment is recycled.
+    /// The replica's latest Raft state. It is written to the WAL again before the WAL segment that holds it
+    /// is recycled.
     pub(crate) state: Option<GroupState>,
-    /// The flush point of its files. If a checkpoint omitted it, the next startup would treat all its files
-    /// as leftovers.
+    /// The position up to which the replica's files are synced. Every checkpoint must repeat it. Otherwise
+    /// the next startup would treat all the files as leftovers.
     pub(crate) flushed: Option<FlushPoint>,
-    /// Its WAL entries, which are rewritten like `state`. Empty if they are too large to keep in memory, in
-    /// which case their segments are retained.
+    /// The replica's WAL entries, which are written to the WAL again like `state`. Empty if they are too
+    /// large to keep in memory, in which case their WAL segments are retained.
     pub(crate) entries: Vec<EntryFrame>,
-    /// Whether the WAL must be retained. If the segment that proves the corruption were recycled, a later
-    /// startup would treat the replica as valid.
+    /// Whether WAL segments must be kept instead of recycled. If the segment that proves the corruption were
+    /// recycled, a later startup would treat the replica as valid.
     pub(crate) in_wal: bool,
 }
 
@@ -185,7 +186,7 @@ impl Shard {
             election_ticks: (timing.election_timeout_ms / tick_ms) as usize,
             seed: seed.seed,
             tail_budget_bytes: usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX),
-            // The shard's memory budget limits produce before this limit would.
+            // Effectively unlimited: the shard's memory budget stops produce requests long before this limit.
             uncommitted_bytes_max: 1 << 40,
             ..DriverConfig::default()
         });
@@ -313,7 +314,8 @@ impl Shard {
                         peer: own,
                         state: found.state.clone(),
                         flushed: found.flushed,
-                        // Entries that are not in memory cannot be written again, so the WAL has to stay.
+                        // Entries that are not in memory cannot be written again, so their WAL segments must
+                        // be kept.
                         in_wal: entries.len() < found.entries.len(),
                         entries,
                     }
@@ -357,7 +359,8 @@ impl Shard {
                 let mut recovered =
                     made.recover_producers(disk, opened.snapshot, data, log_end, limits, seed.wall_ms);
                 if recovered.is_ok() && files::is_sole_voter(&opened.state) {
-                    // No other replica has the entries beyond the log end: a repair discarded them.
+                    // A producer snapshot beyond the log end covers entries that a repair discarded. No other
+                    // replica can restore them, so remove such snapshots.
                     recovered = made.files.remove_snapshots_above(disk, log_end);
                 }
                 if let Err(error) = recovered {
@@ -384,8 +387,9 @@ impl Shard {
         if damaged.in_wal {
             tracing::error!(
                 shard = self.context.id.0,
-                "the WAL of this shard is not recycled until the damaged partition {topic}-{number} is repaired \
-                 or replaced; produce requests to all partitions of the shard wait once the WAL is full"
+                "the WAL of this shard is not recycled until the corrupt partition {topic}-{number} is \
+                 repaired or replaced; produce requests to all partitions of the shard wait once the WAL is \
+                 full"
             );
         }
         self.context.damaged.insert(group, damaged);

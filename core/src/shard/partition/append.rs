@@ -1,7 +1,7 @@
 //! Prepares a batch before it is proposed: validation, timestamps, compression and offsets.
 //!
 //! Does no I/O. The order matters: every check that can reject a batch runs before an offset is assigned, and
-//! the producer's sequence is checked last, so that a rejected batch leaves no trace.
+//! the producer's sequence is checked last. A rejected batch therefore changes no state.
 
 use bytes::{Bytes, BytesMut};
 use chronik_net::codec::ErrorCode;
@@ -139,7 +139,8 @@ impl Partition {
         Ok(limits.wall_ms)
     }
 
-    /// Returns the limits to validate a batch against, if it must be decompressed and validated first.
+    /// Returns `Some` if the batch must be decompressed and validated before it is proposed. The value holds
+    /// the limits to validate against.
     pub fn must_open(&self, records: &[u8], header: HeaderTrust, wall_ms: i64) -> Option<ProduceLimits> {
         let limits = self.limits(wall_ms);
         let is_right = header != HeaderTrust::Claimed;

@@ -43,10 +43,11 @@ impl Partition {
             EntryKind::Batch => {
                 let info =
                     batch::peek(&entry.data).expect("a committed batch was checked before it was proposed");
-                // A leader with a compacted log sends empty entries for the batches it has removed. If
-                // another leader continues from there, their offsets are skipped.
+                // A leader whose log is compacted sends empty entries in place of the removed batches. If
+                // another leader sends the entries that follow, the next batch may start above the high
+                // watermark.
                 let may_jump = is_after_empty && entry.base_offset > self.high_watermark;
-                assert!(entry.base_offset == self.high_watermark || may_jump, "offsets are dense");
+                assert!(entry.base_offset == self.high_watermark || may_jump, "a batch starts at the high watermark, without a gap in the offsets");
                 self.high_watermark = info.next_offset();
                 self.unkept_bytes += entry.data.len() as u64;
                 match self.producers.apply_any(&info, &entry.data, entry.index, wall_ms) {

@@ -1,5 +1,5 @@
-//! The batches that a partition's leader has acknowledged and not yet committed (core/docs/safety.md, rule 33).
-//! Pure; part of a [`super::Partition`], and reset when its leadership ends.
+//! Tracks the batches that a partition's leader has acknowledged but not yet committed (core/docs/safety.md,
+//! rule 33). Does no I/O. Part of a [`super::Partition`], and reset when the replica loses leadership.
 
 use std::collections::VecDeque;
 
@@ -9,14 +9,16 @@ use chronik_wal::types::RaftIndex;
 /// Early acknowledgements of one leader.
 #[derive(Debug, Default)]
 pub struct EarlyAcks {
-    /// The newest index acknowledged in each millisecond (monotonic) of the window, oldest first.
+    /// For each millisecond (monotonic) with early acknowledgements, the newest acknowledged index, oldest
+    /// first. Entries are removed once they are applied.
     uncommitted: VecDeque<(RaftIndex, u64)>,
     /// The newest index acknowledged with `acks=all`.
     promised: RaftIndex,
 }
 
 impl EarlyAcks {
-    /// Whether every early acknowledgement that is not applied yet is younger than `window_ms`.
+    /// Returns whether all batches that were acknowledged early and are not applied yet were acknowledged
+    /// within the last `window_ms`.
     pub(crate) fn is_within(&mut self, window_ms: u64, applied: RaftIndex, now_ms: u64) -> bool {
         while self.uncommitted.front().is_some_and(|(index, _)| *index <= applied) {
             self.uncommitted.pop_front();

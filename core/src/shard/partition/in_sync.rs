@@ -16,8 +16,8 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Creates a follower that is assumed to have been caught up at `at_ms`, or that has yet to catch up if
-    /// `None`.
+    /// Creates the record of a follower that is assumed to have been caught up at `at_ms`. `None` means that
+    /// it has yet to catch up.
     pub(crate) fn caught_up_at(at_ms: Option<u64>) -> Self {
         Self { caught_up_ms: at_ms, ..Self::default() }
     }
@@ -26,7 +26,8 @@ impl Follower {
         if matched >= end {
             self.caught_up_ms = Some(now_ms);
         } else if self.seen_end > RaftIndex(0) && matched >= self.seen_end {
-            // The follower has reached the log end of the previous check.
+            // The follower now has everything that the log held at the previous check, so it counts as caught
+            // up as of that check.
             self.caught_up_ms = self.caught_up_ms.max(Some(self.seen_ms));
         }
         (self.seen_end, self.seen_ms) = (end, now_ms);

@@ -1,8 +1,9 @@
-//! The state of one partition replica on its owning shard, between Raft and the partition's files.
+//! The state of one partition replica on its owning shard. It connects the Raft group to the partition's
+//! files.
 //!
-//! Only the owning [`crate::shard::Shard`] modifies it. Entries that Raft has committed are *applied* here in
-//! order, which advances the high watermark and updates the producer state and leader epochs. Write-behind
-//! copies applied entries from Raft's tail to the partition's files.
+//! Only the owning [`crate::shard::Shard`] modifies this state. Entries that Raft has committed are *applied*
+//! here in order, which advances the high watermark and updates the producer state and leader epochs.
+//! Write-behind copies applied entries from Raft's tail to the partition's files.
 //!
 //! Reading order: `append.rs` (validation of produced batches), `apply.rs` (effects of a commit), `read.rs`
 //! (fetch).
@@ -51,8 +52,8 @@ pub struct PartitionName {
     pub index: i32,
 }
 
-/// A request that waits for an entry to be applied: exactly the pair (index, term), never the index alone
-/// (core/docs/safety.md, rule 12).
+/// A request that waits for an entry to be applied. The entry is identified by both index and term, never by
+/// the index alone (core/docs/safety.md, rule 12).
 #[derive(Clone, Copy, Debug)]
 pub struct Waiter {
     /// The entry's index.
@@ -122,7 +123,8 @@ pub struct Partition {
     pub name: PartitionName,
     /// Its Raft group.
     pub group: RaftGroupId,
-    /// Its replicas in assignment order, followed by other members that have sent messages to this replica.
+    /// The partition's replicas in assignment order, followed by any other Raft members that have sent
+    /// messages to this replica.
     pub members: Vec<Replica>,
     /// Replicas that a newer replica on the same node has replaced. Nothing is sent to them.
     pub gone: Vec<PeerId>,
@@ -130,7 +132,7 @@ pub struct Partition {
     pub config: Arc<TopicConfig>,
     /// End of the committed and applied log.
     pub high_watermark: KafkaOffset,
-    /// Where the log starts for clients.
+    /// The log start offset visible to clients.
     pub log_start: KafkaOffset,
     /// The newest log start that was put into the WAL, and the WAL write that makes it durable.
     pub(crate) logged_start: (KafkaOffset, TurnNumber),
@@ -166,8 +168,8 @@ pub struct Partition {
     pub files_read_at_ms: Option<u64>,
     /// Bytes of batches applied since the last producer snapshot.
     pub unkept_bytes: u64,
-    /// The time (monotonic ms) until which requests wait for the new leader to become known, after this
-    /// replica has lost leadership.
+    /// After this replica has lost leadership, requests wait until this time (monotonic ms) for the new
+    /// leader to become known.
     pub successor_until_ms: u64,
     /// The time (monotonic ms) since which this replica has known no leader.
     pub leaderless_since_ms: Option<u64>,
@@ -224,8 +226,8 @@ impl Partition {
         }
     }
 
-    /// Creates a partition from its recovered files and Raft state. WAL entries beyond the files are applied
-    /// again later.
+    /// Creates a partition from its recovered files and Raft state. WAL entries that are not in the files yet
+    /// are applied again later.
     #[must_use]
     pub fn recovered(
         name: PartitionName,
@@ -259,8 +261,8 @@ impl Partition {
         is_compacted(&self.config, &self.name.topic)
     }
 
-    /// Returns how long acknowledgements may run ahead of the commit, or `None` if they always wait for it,
-    /// as on internal topics.
+    /// Returns how long a batch may remain uncommitted after its acknowledgement, in milliseconds. Returns
+    /// `None` if acknowledgements always wait for the commit, as on internal topics.
     #[must_use]
     pub fn write_caching_ms(&self) -> Option<u64> {
         self.config.write_caching_ms().filter(|_| !is_internal(&self.name.topic))

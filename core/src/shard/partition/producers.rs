@@ -1,13 +1,14 @@
-//! Restores a partition's producer and transaction state after a restart or a Raft snapshot, and encodes it
-//! for both. Runs on the partition's shard.
+//! Restores a partition's producer and transaction state after a restart or a Raft snapshot, and encodes the
+//! state for those two cases. Runs on the partition's shard.
 //!
-//! The state is always a base plus the batches that follow it. The base is the newest snapshot file or, if
-//! there is none, the *log start state*: the state that cannot be rebuilt from the retained log
-//! ([`ProducerTable::below`]). The log start state is part of the Raft group's state in the WAL, and of a
-//! Raft snapshot.
+//! The state is always rebuilt from a stored *base*, by replaying the batches that follow it. The base is the
+//! newest producer snapshot file. If there is none, the base is the *log start state*: the producer state as
+//! of the log start offset, which cannot be rebuilt from the retained log ([`ProducerTable::below`]). The log
+//! start state is stored in the WAL as part of the Raft group's state, and is included in Raft snapshots.
 //!
-//! Invariant: a base is cut back to the offset where the replay begins, so every batch counts exactly once.
-//! That also holds for bases written by older versions, which were taken at the high watermark.
+//! Invariant: before the replay, everything at or above the replay's first offset is removed from the base,
+//! so every batch counts exactly once. This also works for bases written by older versions, which were taken
+//! at the high watermark.
 
 use bytes::Bytes;
 use chronik_wal::batch::BatchInfo;
@@ -41,8 +42,9 @@ fn snapshot_in(data: &[u8]) -> Option<&[u8]> {
 }
 
 impl Partition {
-    /// Rebuilds the producer state up to the end of the files, from `snapshot` or else from the log start
-    /// state in `data`. `log_end` is the end of the log, including the entries that are only in the WAL.
+    /// Rebuilds the producer state up to the end of the files. Starts from `snapshot` if there is one, and
+    /// otherwise from the log start state in `data`. `log_end` is the end of the log, including the entries
+    /// that are only in the WAL.
     ///
     /// # Errors
     /// If the files cannot be read.
@@ -55,8 +57,8 @@ impl Partition {
         limits: ProducerLimits,
         wall_ms: i64,
     ) -> Result<(), FilesError> {
-        // A snapshot file may be ahead of the log, because a quorum can commit entries without this replica's
-        // disk.
+        // A snapshot file may be ahead of the log, because a quorum can commit entries before they are on
+        // this replica's disk.
         let end = self.high_watermark.min(log_end);
         let from_file = snapshot.and_then(|file| {
             let from = file.offset.min(end);
@@ -67,16 +69,18 @@ impl Partition {
             (self.start_state(data, start, limits, wall_ms), start)
         });
         self.producers = base;
-        // ORDER: settle before the replay too. Otherwise a transaction whose marker was compacted away would
-        // merge with its producer's next transaction. Skip this if the replay begins above the compacted
-        // range: the replay then still reaches the marker, and the transaction may have records above that
-        // range that the replay does not read.
+        // ORDER: call `settle_compacted` before the replay, not only after it. Otherwise a transaction whose
+        // marker was removed by compaction would merge with its producer's next transaction.
+        //
+        // Skip the call if the replay begins above the compacted range. In that case the replay still reads
+        // the marker. Ending the transaction here would be wrong, because it may have records between the
+        // compacted range and the start of the replay.
         if from < self.compacted_everywhere {
             self.settle_compacted();
         }
         let producers = &mut self.producers;
-        // Replayed producers count as active now, because a batch's timestamp is chosen by its client and may
-        // have been removed by compaction.
+        // Replayed producers count as active at the current time. A batch's timestamp cannot be used, because
+        // the client chooses it and compaction may have removed it.
         replay_files(disk, &self.files, from, &mut |info, batch| {
             producers.apply_any(info, batch, RaftIndex(0), wall_ms);
         })?;
@@ -128,10 +132,12 @@ impl Partition {
         self.producers.end_compacted(self.compacted_everywhere);
     }
 
-    /// Whether a snapshot file may be written when the WAL is durable up to `durable`.
+    /// Returns whether a producer snapshot file may be written, given that the WAL is durable up to write
+    /// `durable`.
     ///
-    /// ORDER: the state has no aborted transactions below the log start. A restart must not find such a snapshot
-    /// with an older log start, or `read_committed` consumers would get their records.
+    /// ORDER: the current log start offset must be durable first. A snapshot omits the aborted transactions
+    /// below the log start. If a restart combined it with an older log start, `read_committed` consumers
+    /// would receive the records of those transactions.
     pub(crate) fn may_snapshot_producers(&self, durable: TurnNumber) -> bool {
         let (offset, turn) = self.logged_start;
         offset >= self.log_start && turn <= durable

@@ -1,8 +1,8 @@
 //! Decides what a fetch may read: checks epochs and offset bounds, and locates the bytes.
 //!
-//! Does no I/O. Record bytes are never copied. From the tail they are the same `Bytes` that were proposed.
-//! From files they are slices, prepared by a helper thread, of a mapped segment or of a read that bypassed
-//! the page cache.
+//! Does no I/O. Record bytes are never copied. Records from the tail are the same `Bytes` that were proposed.
+//! Records from files are read by a helper thread, and are slices of either a memory-mapped segment or a
+//! buffer that was read without the page cache.
 
 use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
@@ -16,8 +16,8 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, Term};
 use super::Partition;
 use crate::shard::message::{FetchItem, FetchOutcome, Isolation};
 
-/// Maximum number of abort markers that one `read_committed` fetch passes per partition. Bounds its list of
-/// aborted transactions.
+/// A `read_committed` fetch stops reading a partition after this many abort markers. This bounds the list of
+/// aborted transactions in the response.
 const ABORTED_PER_FETCH_MAX: usize = 1_000;
 
 /// The source of a fetch's records.
@@ -119,8 +119,9 @@ impl Partition {
         }
     }
 
-    /// Serves one item of a fetch on a follower (KIP-392). Another replica may have a higher high watermark,
-    /// so an offset above this replica's is not reported as out of range (core/docs/safety.md, rule 23).
+    /// Serves one item of a fetch on a follower (KIP-392). An offset above this replica's high watermark is
+    /// not reported as out of range, because another replica may have a higher high watermark
+    /// (core/docs/safety.md, rule 23).
     pub fn read_follower(&self, item: &FetchItem, reading: &Reading, log: &LeaderLog<'_>) -> Source {
         let log = LeaderLog { end: self.high_watermark, ..*log };
         if item.offset > self.high_watermark && check_epoch(item.current_epoch, log.term).is_ok() {

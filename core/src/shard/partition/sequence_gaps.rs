@@ -1,19 +1,22 @@
-//! Tolerates gaps in the sequence numbers of idempotent producers that retries will close.
+//! Tolerates gaps in the sequence numbers of idempotent producers, as long as a retry is likely to close
+//! them.
 //!
 //! A client sends several batches without waiting. After a leader change or a transient rejection, a later
 //! batch may arrive before the retry of an earlier one. librdkafka does this when the old leader's rejection
-//! arrives after the later batch was sent to the new leader (librdkafka issue 4953).
-//! OUT_OF_ORDER_SEQUENCE_NUMBER would make it bump its producer epoch and resend, on all its partitions,
-//! batches that may already be in the log, which creates duplicates. NOT_LEADER_OR_FOLLOWER makes it resend
-//! both batches in order.
+//! arrives after the later batch was sent to the new leader (librdkafka issue 4953). On
+//! OUT_OF_ORDER_SEQUENCE_NUMBER, librdkafka would bump its producer epoch and resend batches on all its
+//! partitions. Some of those may already be in the log, so this creates duplicates. On
+//! NOT_LEADER_OR_FOLLOWER, it simply resends both batches in order.
 //!
-//! For a minute after such an event, a batch that is ahead therefore gets the retriable error, for at most
-//! two seconds per producer. After that it gets the same error as in Kafka. Owned by the partition on its
-//! shard; does no I/O. Tracks at most [`OPEN_MAX`] producers.
+//! For a minute after a leader change or a transient rejection, a batch whose sequence number is too high
+//! therefore gets NOT_LEADER_OR_FOLLOWER. If the producer has not closed the gap after two seconds, it gets
+//! the same error as in Kafka. Owned by the partition on its shard; does no I/O. Tracks at most [`OPEN_MAX`]
+//! producers.
 
 use std::collections::BTreeMap;
 
-/// Time for which gaps are expected after an event: as long as the old leader's response may be in transit.
+/// Time for which gaps are expected after a leader change or a transient rejection. The old leader's response
+/// may be in transit for this long.
 const EXPECTED_MS: u64 = 60_000;
 /// Time allowed for a gap to close. Clients retry within their back-off, 100 ms to 1 s.
 const PATIENCE_MS: u64 = 2_000;
@@ -78,7 +81,7 @@ mod tests {
     #[test]
     fn gap_is_tolerated_for_two_seconds_within_a_minute_of_the_event() {
         let mut gaps = Gaps::default();
-        assert!(!gaps.may_close(1, 0), "nothing has happened");
+        assert!(!gaps.may_close(1, 0), "no gap is expected yet");
         gaps.expect(1_000);
         assert!(gaps.may_close(1, 1_000) && gaps.may_close(1, 2_999) && !gaps.may_close(1, 3_000));
         assert!(!gaps.may_close(1, 3_100), "this is still the same gap");

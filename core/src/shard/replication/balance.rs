@@ -1,11 +1,12 @@
 //! Returns leadership to preferred replicas. Each shard does so for the partitions that it leads.
 //!
-//! A check every `leader.imbalance.check.interval.seconds` examines only the partitions whose preferred
-//! replica is elsewhere, so it costs nothing in a balanced cluster. Many transfers run concurrently.
+//! A check runs every `leader.imbalance.check.interval.seconds`. It examines only the partitions whose
+//! preferred replica is on another node, so it costs nothing in a balanced cluster. Many transfers run
+//! concurrently.
 //!
-//! Invariants: the preferred replica has caught up, and its node has been up for [`SETTLE_MS`]. If leadership
-//! comes back soon after a transfer, the wait before the next transfer doubles, so that leadership does not
-//! flap.
+//! Invariants: leadership moves only to a preferred replica that has caught up, and whose node has been up
+//! for [`SETTLE_MS`]. If leadership returns to this replica soon after a transfer, the wait before the next
+//! transfer doubles, so that leadership does not flap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,30 +19,32 @@ use super::leader_transfer::TRANSFERS_MAX;
 use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 
-/// Timer interval while there is nothing to transfer. `BUSY_STEP_MS` applies while transfers wait for others
-/// to finish.
+/// Timer interval while there is nothing to transfer. `BUSY_STEP_MS` is the interval while transfers are
+/// queued behind the concurrency limit.
 const IDLE_STEP_MS: u64 = 1_000;
 const BUSY_STEP_MS: u64 = 10;
 
-/// Minimum time that a leader keeps a partition, and that a node must have been up before it receives one.
+/// Minimum time that a leader keeps a partition before transferring it. The target node must also have been
+/// up for this long.
 const SETTLE_MS: u64 = 5_000;
 
-/// A follower has caught up if it had the whole log this recently. The ISR allows a lag of 30 seconds, and a
-/// transfer to such a follower would block producers in vain.
+/// A follower counts as caught up if it had the whole log at most this long ago. ISR membership is not
+/// enough, because it allows a lag of 30 seconds. A transfer to a follower with such a lag would block
+/// producers and then fail.
 const CAUGHT_UP_MS: u64 = 500;
 
-/// A partition is flapping if its leadership comes back within this time after a transfer.
+/// A partition is flapping if its leadership returns to this replica within this time after a transfer.
 const FLAP_MS: u64 = 15_000;
 
-/// Maximum number of times that a flapping partition's wait doubles: up to 320 seconds, about Kafka's
-/// interval.
+/// Maximum number of times that a flapping partition's wait doubles. The longest wait is 320 seconds, which
+/// is close to Kafka's default check interval.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// The last transfer of a partition.
 #[derive(Clone, Copy, Debug)]
 struct Attempt {
     at_ms: u64,
-    /// Number of earlier transfers that did not last.
+    /// Number of earlier transfers after which leadership soon returned to this replica.
     failures: u32,
 }
 
@@ -49,7 +52,8 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Balance {
     up_since_ms: BTreeMap<NodeId, u64>,
-    /// Partitions led by this shard whose preferred replica is elsewhere, and since when.
+    /// Partitions led by this shard whose preferred replica is on another node, each with the time at which
+    /// that became so.
     misplaced: BTreeMap<RaftGroupId, u64>,
     attempts: BTreeMap<RaftGroupId, Attempt>,
     /// Partitions that the current check has yet to examine.
@@ -85,7 +89,8 @@ impl Replication {
         }
     }
 
-    /// Returns the preferred replica's node if this shard leads the partition and that node is another one.
+    /// Returns the node of the preferred replica, if this shard leads the partition and the preferred replica
+    /// is on another node.
     fn preferred_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
         context.led(group).ok()?;
         self.preferred(context, group).filter(|node| *node != context.node)

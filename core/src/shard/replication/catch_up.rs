@@ -1,5 +1,5 @@
-//! Reads the entries that a lagging follower needs from the partition files. Helper threads do the reads, a
-//! few at a time and at a limited rate.
+//! Reads entries from the partition files for lagging followers. Helper threads do the reads, a few at a time
+//! and at a limited rate.
 
 use std::collections::VecDeque;
 
@@ -32,7 +32,7 @@ pub struct CatchUp {
 }
 
 impl Replication {
-    /// Queues Raft's request for entries that a follower needs and that are only in the files.
+    /// Queues a read that Raft has requested, because a follower needs entries that are only in the files.
     pub(crate) fn read_for_follower(&mut self, context: &mut ShardContext, fetch: EntryFetch) {
         if self.catch_up.waiting.len() >= CATCH_UPS_WAITING_MAX {
             // Raft requests the entries again when the follower next responds.

@@ -1,11 +1,13 @@
-//! Transfers leadership at a clean shutdown and on request. `balance.rs` returns it to preferred replicas.
+//! Transfers leadership at a clean shutdown and on request. `balance.rs` returns leadership to preferred
+//! replicas.
 //!
-//! The target is an in-sync voter whose node is reachable. Raft lets it catch up, tells it to campaign, and
-//! accepts no proposals meanwhile (`clients/waiting_batches.rs` holds them). A transfer that does not
-//! complete is aborted after an election timeout.
+//! The target is an in-sync voter whose node is reachable. Raft lets the target catch up and then tells it to
+//! campaign. Meanwhile the leader accepts no proposals, and produced batches wait
+//! (`clients/waiting_batches.rs`). A transfer that does not complete is aborted after an election timeout.
 //!
 //! A shutdown transfers every Raft group that this shard leads, a bounded number at a time and the metadata
-//! Raft group last. Then the shard drains (`stop.rs`). Raft groups with a single voter are not transferred.
+//! Raft group last. Then the shard completes its requests in flight (`stop.rs`). Raft groups with a single
+//! voter are not transferred.
 
 use chronik_net::codec::ErrorCode;
 use chronik_raft::error::ProposeError;
@@ -156,8 +158,8 @@ impl Replication {
         !self.led_with_others(context).is_empty()
     }
 
-    /// Returns the Raft groups that have other voters and that this replica leads or has been elected to
-    /// lead.
+    /// Returns the Raft groups that a shutdown must transfer: this replica is their leader or has just won
+    /// their election, and they have other voters.
     fn led_with_others(&self, context: &ShardContext) -> Vec<RaftGroupId> {
         let leads = |group: &RaftGroupId| {
             let leadership = context.driver.leadership(*group);
@@ -182,7 +184,8 @@ impl Replication {
             }
             return true;
         }
-        // Transfer the metadata Raft group last, because the other nodes need it to exchange the new leaders.
+        // Transfer the metadata Raft group last, because the other nodes need it while they learn the new
+        // partition leaders.
         if led.len() > 1 {
             led.retain(|group| *group != RaftGroupId::METADATA);
         }

@@ -5,11 +5,13 @@
 //! new assignment ─▶ learner ─▶ caught up ─▶ voter ─▶ the old replica is removed ─▶ CompletePlacement to the controller
 //! ```
 //! Changes are made one at a time, additions before removals, so that a partition never has fewer copies than
-//! before. The exception is a replica whose disk is lost, which is removed before its replacement is added.
-//! It holds no data, and while both were voters, losing one more node would cost the Raft group its quorum
-//! even though all replicas are in sync. A leader that is being removed first transfers leadership, and the
-//! next leader continues. The number of replicas that catch up concurrently is limited, as are their file
-//! reads (`catch_up.rs`), so that produce and fetch are not starved.
+//! before. The exception is a replica whose disk is lost: it is removed before its replacement is added. Such
+//! a replica holds no data. If it and its replacement were both voters, the loss of one more node would cost
+//! the Raft group its quorum, even with all replicas in sync.
+//!
+//! A leader that is being removed first transfers leadership, and the next leader continues the reassignment.
+//! The number of replicas that catch up concurrently is limited, as are their file reads (`catch_up.rs`), so
+//! that produce and fetch are not starved.
 //!
 //! `chronik_raft::membership` plans the steps. The controller manages the members of the metadata quorum
 //! (`controller/periodic.rs`).
@@ -33,8 +35,8 @@ use crate::shard::controller::ControllerRequest;
 /// Interval between reassignment rounds while any reassignment makes progress.
 const DRIVE_EVERY_MS: u64 = 50;
 
-/// Interval between rounds while none makes progress, because a learner is catching up or a node is
-/// unreachable.
+/// Interval between rounds while no reassignment makes progress, for example because a learner is catching up
+/// or a node is unreachable.
 const LOOK_EVERY_MS: u64 = 200;
 
 /// Maximum number of learners that catch up concurrently across the Raft groups of one shard.
@@ -97,9 +99,9 @@ impl Replication {
 
     /// Returns the target members of a Raft group, if they differ from its Raft configuration.
     ///
-    /// The metadata alone does not show this. A replica whose removal was cancelled is not listed as being
-    /// added, but may already have left the Raft group or be about to. A leader with an outdated assignment
-    /// may also have added a replica that is no longer wanted.
+    /// The metadata alone cannot show whether they differ. If the removal of a replica was cancelled, the
+    /// metadata lists it as an ordinary replica, although it may already have left the Raft group or be about
+    /// to leave. A leader with an outdated assignment may also have added a replica that is no longer wanted.
     fn reassignment(&self, context: &ShardContext, group: RaftGroupId) -> Option<Vec<Replica>> {
         let view = context.placement(group)?;
         let target = view.target();
@@ -120,8 +122,9 @@ impl Replication {
         Round { groups, filling, gets_on: false }
     }
 
-    /// Takes the next step for each Raft group of the round. Pauses to return a request for the controller,
-    /// and returns `None` at the end of the round.
+    /// Takes the next reassignment step for the remaining Raft groups of the round. Returns early with a
+    /// request for the controller, after which the caller calls this again. Returns `None` at the end of the
+    /// round.
     pub(crate) fn proceed_round(
         &mut self,
         context: &mut ShardContext,
@@ -142,9 +145,9 @@ impl Replication {
         None
     }
 
-    /// Returns controller requests for new peer ids for corrupt local replicas whose partition has other
-    /// replicas. A replica that lost part of its log must neither vote nor acknowledge under its old id
-    /// (core/docs/safety.md, rule 8).
+    /// Returns controller requests that give the corrupt replicas on this shard new peer ids. This applies
+    /// only to partitions that have other replicas. A replica that lost part of its log must neither vote nor
+    /// acknowledge under its old id (core/docs/safety.md, rule 8).
     pub(crate) fn renew_damaged(&mut self, context: &ShardContext) -> Vec<ControllerAsk> {
         let now_ms = context.now.mono_ms;
         if context.damaged.is_empty() || now_ms < self.membership.renewal_at_ms {
@@ -207,14 +210,15 @@ impl Replication {
             // Keep the voter: it was added by a newer assignment that this leader does not know yet.
             Step::Change(MemberChange::Remove(peer))
                 if !is_to_change && configuration.get_voters().contains(&peer.0) => {}
-            // Either the replica was removed and is wanted again, or this leader has not yet learned of its
-            // permanent removal. The controller decides. In the first case the replica restarts under a new
-            // peer id, through an ordinary reassignment.
+            // The assignment lists a replica that is not in the Raft group. Either its removal was cancelled
+            // too late, or this leader has not yet learned that the removal is permanent. The controller
+            // decides which. In the first case the replica restarts under a new peer id, through an ordinary
+            // reassignment.
             Step::Change(MemberChange::AddLearner(peer)) if !is_to_change => {
                 self.ask_for_return(context, group, peer)
             }
-            // Wait for a pending change from an earlier assignment, because the member that it adds would
-            // otherwise go unnoticed.
+            // A membership change for an earlier assignment is still pending. Wait for it, because it may add
+            // a member that must then be removed.
             Step::Reached if context.driver.is_changing_members(group) => {}
             Step::Change(change) => match context.driver.change_member(group, change) {
                 Ok(_) => {
@@ -258,8 +262,8 @@ impl Replication {
         if !self.may_tell(context, group) {
             return;
         }
-        // A joining replica starts with these members, so it skips the configuration entries up to this
-        // index.
+        // A replica that joins later starts with these members as its configuration, and skips the
+        // configuration entries up to this index.
         let index = context.driver.state(group).map_or(RaftIndex(0), |state| state.configuration_index);
         let going = context.placement(group).map(|view| view.removing.to_vec());
         let Some(name) = context.partitions.get(&group).map(|partition| &partition.name) else { return };

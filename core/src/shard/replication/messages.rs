@@ -23,8 +23,8 @@ use crate::metrics::limits::Limit;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{PeerMessage, PeerOut};
 
-/// Maximum number of members remembered per Raft group, including those learned from messages. More than any
-/// assignment has.
+/// Maximum number of members remembered per Raft group, including those learned from messages. No replica
+/// assignment has this many.
 const MEMBERS_MAX: usize = 32;
 
 /// Maximum number of messages kept for Raft groups that this node does not know yet. Enough for a few
@@ -135,8 +135,8 @@ impl Replication {
     /// campaigning in staggered order.
     pub(crate) fn node_down(&mut self, context: &mut ShardContext, node: NodeId, refused: bool) {
         for (group, _) in context.replicas_on(node) {
-            // Refresh first, to record that the replicas of quiescent Raft groups on that node were caught up
-            // until now.
+            // Refresh the ISR before marking the node as down. Quiescent Raft groups are not checked
+            // regularly, so this records that their replicas on that node were caught up until now.
             self.refresh_in_sync(context, group);
         }
         context.nodes_up.remove(&node);
@@ -184,8 +184,8 @@ impl Replication {
     }
 }
 
-/// Returns how much of an append may be accepted. Entries that are not batches, such as a log start, need no
-/// free disk space.
+/// Returns how much of an append may be accepted. Entries that are not batches, such as those that move the
+/// log start, are accepted even if disk space is low.
 fn room_for(context: &ShardContext, message: &Message) -> Room {
     let room = context.room_to_follow(message_bytes(message));
     if !context.space.is_low() {
@@ -195,9 +195,10 @@ fn room_for(context: &ShardContext, message: &Message) -> Room {
     Room { bytes: room.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()), ..room }
 }
 
-/// Reports that the data directory is an outdated copy. A heartbeat commits only entries that this replica
-/// has acknowledged, and those were durable. A log that ends before them must be an older copy, which has
-/// lost votes too (core/docs/safety.md, rule 8).
+/// Reports that the data directory is an outdated copy (core/docs/safety.md, rule 8). The commit index in a
+/// heartbeat covers only entries that this replica has acknowledged, and those entries were durable. If the
+/// local log ends before that index, the data directory must be an older copy, and it may have lost votes
+/// too.
 fn report_outdated(context: &mut ShardContext, leader: NodeId, group: RaftGroupId, commit: u64) {
     let Some(partition) = context.partitions.get(&group).filter(|_| !is_planted(Bug::OutdatedDataIgnored))
     else {
@@ -220,8 +221,8 @@ fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, n
     }
     if partition.members.len() >= MEMBERS_MAX {
         let view = context.snapshot.partition(&partition.name.topic_id, partition.name.index);
-        // The metadata Raft group has no topic and so no view. Its member list is reset by its next
-        // assignment.
+        // The metadata Raft group belongs to no topic, so it has no partition view. Its member list is reset
+        // when its replica assignment next changes.
         let Some(view) = view.filter(|view| (1..MEMBERS_MAX).contains(&view.replicas.len())) else {
             return false;
         };
@@ -253,6 +254,6 @@ mod tests {
     fn a_replica_is_gone_when_its_node_has_a_newer_one() {
         let on = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
         let placed = [on(1, 1), on(2, 2), on(4, 3), on(3, 3), on(9, 7)];
-        assert_eq!(gone_among(&placed), [PeerId(3)], "9 moves away with its log");
+        assert_eq!(gone_among(&placed), [PeerId(3)], "only peer 3 has a newer replica on its own node; peer 9 is on another node");
     }
 }

@@ -1,18 +1,20 @@
 //! Throttles replicas that are catching up. `leader.replication.throttled.rate` and
 //! `follower.replication.throttled.rate` give bytes per second for the whole node, and apply to the replicas
-//! listed in the topics' `….replication.throttled.replicas`.
+//! listed in the topics' `….replication.throttled.replicas`. Each rate has a [`Budget`], to which the
+//! transferred bytes are charged.
 //!
 //! ```text
 //! leader:    throttled member ─▶ paced by Raft's driver ─▶ needs entries ─▶ queued ─▶ budget available ─▶ one append is sent and charged
 //! follower:  an append arrives ─▶ charged ─▶ its leader is paused ─▶ budget available ─▶ the leader may send the next
 //! ```
 //! **Only an out-of-sync replica is throttled, and only while a quorum is in sync without it**, so no
-//! acknowledgement ever waits for the budget. The append that lets a follower catch up is never throttled,
-//! nor are heartbeats, votes and snapshots (a few KiB). The leader uses its own ISR; a follower uses the ISR
-//! in the metadata snapshot.
+//! acknowledgement ever waits for the budget. The final append of a catch-up is never throttled, nor are
+//! heartbeats, votes and snapshots (a few KiB). The leader uses its own ISR; a follower uses the ISR in the
+//! metadata snapshot.
 //!
-//! One append of any size may pass whenever the budget is not overdrawn. The next waits until enough time has
-//! passed to cover it. The rate therefore holds on average, and even the smallest rate makes progress.
+//! One append of any size may pass whenever the budget is not overdrawn. The next append waits for the time
+//! that those bytes take at the configured rate. The rate therefore holds on average, and even the smallest
+//! rate makes progress.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -33,14 +35,15 @@ use crate::shard::partition::Partition;
 /// corrected when the append is sent.
 const APPEND_BYTES: u64 = 1 << 20;
 
-/// Interval between resuming paused leaders. They are resumed one at a time, because the first append uses up
-/// the budget for all of them.
+/// Interval at which paused leaders are resumed. They are resumed one at a time, because the first append
+/// that arrives uses up the budget that they all share.
 const NEXT_LEADER_MS: u64 = 5;
 
 /// A rate limit on bytes, shared by the shards of a node.
 #[derive(Debug, Default)]
 pub struct Budget {
-    /// The time at which the rate covers all bytes charged so far (monotonic µs).
+    /// The time at which all bytes charged so far would have been transferred at the configured rate
+    /// (monotonic µs).
     paid_at_us: AtomicU64,
 }
 
@@ -68,7 +71,8 @@ impl Budget {
         self.change(|paid_at_us| paid_at_us.saturating_sub(cost_us(bytes, rate)));
     }
 
-    /// Clears the outstanding charges, which were computed with another rate.
+    /// Clears the outstanding charges. Called when the rate changes, because they were computed with the old
+    /// rate.
     pub fn forget(&self) {
         self.paid_at_us.store(0, Ordering::Relaxed);
     }
@@ -249,8 +253,9 @@ impl Replication {
             return None;
         }
         if message.entries.last().is_some_and(|entry| entry.index >= message.commit) {
-            // This append brings the replica up to the commit index. The replica may already be a voter that
-            // commits wait for, and may learn that only from these entries.
+            // This append brings the replica up to the commit index, so do not throttle it. The replica may
+            // already have been promoted to a voter that commits depend on, and the promotion may be among
+            // these very entries.
             self.throttle.held.retain(|other| *other != group);
             context.driver.hold_leader(group, false);
             return None;
@@ -268,7 +273,8 @@ impl Replication {
         Some(is_free)
     }
 
-    /// Resumes the paused leaders whose Raft groups now need this replica, after a possible ISR change.
+    /// Resumes the paused leaders of Raft groups that need this replica for their quorum. Called when an ISR
+    /// may have changed.
     pub(crate) fn free_needed_leaders(&mut self, context: &mut ShardContext) {
         for _ in 0..self.throttle.held.len() {
             let Some(group) = self.throttle.held.pop_front() else { return };
@@ -368,7 +374,7 @@ mod tests {
             let ideal_ms = passed * 1_000 / rate;
             assert!(
                 (ideal_ms..=ideal_ms + 200).contains(&took_ms),
-                "{bytes} at {rate}: {took_ms}, {ideal_ms}"
+                "appends of {bytes} bytes at {rate} bytes/s took {took_ms} ms, expected {ideal_ms} ms"
             );
         }
     }

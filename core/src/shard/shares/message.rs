@@ -14,12 +14,12 @@ use crate::shard::message::Call;
 /// A request to the shard that leads a share group's partitions.
 #[derive(Debug)]
 pub enum ShareRequest {
-    /// Acknowledge, then fetch.
+    /// Applies the request's acknowledgements, and then fetches records.
     Serve(ShareSlice),
     /// Makes this call stop waiting for records. Has no reply.
     Now(Call),
-    /// A share session has ended: releases the records that the member acquired in it or in an older session.
-    /// Has no reply.
+    /// A share session has ended. Releases the records that the member acquired in that session or an older
+    /// one. Has no reply.
     Release(Name, Holder),
 }
 
@@ -66,13 +66,14 @@ pub struct Wish {
     pub budget: Budget,
 }
 
-/// The records and bytes that a fetch may still acquire. A shard takes the whole budget and returns the
-/// unused part.
+/// The records and bytes that a fetch may still acquire, shared by all shards that serve the fetch. A shard
+/// takes the whole budget, acquires records, and puts back the unused part.
 #[derive(Clone, Debug)]
 pub struct Budget(Arc<AtomicU64>);
 
 impl Budget {
-    /// The value while a shard holds the budget. No request allows 2^32 - 1 records.
+    /// The sentinel value while a shard holds the budget. It cannot be a real budget, because no request
+    /// allows 2^32 - 1 records.
     const HELD: u64 = u64::MAX;
 
     /// Creates a budget of `records` records and `bytes` bytes.

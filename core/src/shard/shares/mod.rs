@@ -1,11 +1,11 @@
 //! Share groups on the shard that leads their partitions: tracks which member has acquired which records, and
 //! the requests that wait for records.
 //!
-//! A *window* is the delivery state of one share group in one partition. A request modifies the windows
-//! immediately, and then waits until the share coordinators have committed the state that it saw
-//! (core/docs/safety.md, rule 32). Each window has at most one write in flight, which includes all earlier
-//! changes, so a fetch and its piggybacked acknowledgements cost one write. A failed write is retried, never
-//! rolled back.
+//! A *window* is the delivery state of one share group in one partition. A request modifies its windows
+//! immediately. Its response waits until the share coordinators have committed the resulting state
+//! (core/docs/safety.md, rule 32). Each window has at most one write in flight, and that write includes all
+//! earlier changes. A fetch and the acknowledgements in the same request therefore cost one write. A failed
+//! write is retried, never rolled back.
 //!
 //! `message` defines the requests from connections, `requests` serves them, `state` persists a window through
 //! its coordinator, and `reading` reads records from the partition log.
@@ -30,7 +30,7 @@ use crate::coordinator::Name;
 use crate::coordinator::share::{Operation, ShareMessage};
 use crate::metadata::names::SHARE_STATE;
 
-/// Maximum number of windows per shard. An idle one takes a few hundred bytes.
+/// Maximum number of windows per shard. An idle window takes a few hundred bytes.
 const WINDOWS_MAX: usize = 100_000;
 /// Maximum number of windows that cache a chunk of a partition's files for their next fetches.
 const PIECES_MAX: usize = 64;
@@ -185,8 +185,8 @@ impl ShareLeaders {
 }
 
 impl ShardContext {
-    /// Sends a request about a share group's state, on behalf of the partition `asker`, to the node that can
-    /// serve it. If no such node is reachable, responds with an error.
+    /// Sends a request about a share group's state to the node that can serve it. The response is addressed
+    /// to the partition `asker`. If no such node is reachable, `asker` gets an error response.
     pub(super) fn ask_share(&mut self, asker: RaftGroupId, mut message: ShareMessage) {
         message.asker = asker.0.cast_signed();
         let key = &message.key;

@@ -48,8 +48,9 @@ pub(super) struct Load<'a> {
 }
 
 impl SharedPartition {
-    /// Determines the start offset of a share group that has never read this partition. It is persisted
-    /// before any response is sent, so that the next leader does not resolve "latest" again.
+    /// Determines the start offset of a share group that has never read this partition. The offset is
+    /// persisted before any response is sent, so that the next leader does not resolve "latest" to a
+    /// different offset.
     pub fn find_start(&mut self, context: &mut ShardContext) {
         let Some(partition) = context.partitions.get(&self.partition) else { return };
         let (settings, end) = (self.settings(context), partition.high_watermark);
@@ -95,7 +96,8 @@ impl SharedPartition {
         }
     }
 
-    /// Acquires records whose batches are in memory. With `may_read`, starts a file read for the next ones.
+    /// Acquires records whose batches are in memory. If `may_read` is set, starts a file read for the next
+    /// batches that are not in memory.
     pub fn take(
         &mut self,
         context: &mut ShardContext,
@@ -171,7 +173,7 @@ impl SharedPartition {
         None
     }
 
-    /// Applies the result of a file job. An error must be returned to the waiting fetches.
+    /// Applies the result of a file job. The caller must pass any error on to the waiting fetches.
     pub fn job_done(&mut self, context: &ShardContext, done: FileDone) -> Result<(), ErrorCode> {
         match (self.reading.take(), done) {
             (Some(Reading::Piece(from)), FileDone::Read(Ok(read))) if read.next_offset.0 > from => {

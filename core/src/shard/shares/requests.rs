@@ -1,10 +1,11 @@
-//! Serves ShareFetch and ShareAcknowledge on the shard that leads the partitions.
+//! Serves ShareFetch and ShareAcknowledge on the shard that leads the partitions. A pending request has one
+//! *row* per partition.
 //!
 //! ```text
-//! acknowledge ─▶ acquire, or wait for records ─▶ result fixed ─▶ wait until the state it saw is committed ─▶ reply
+//! acknowledge ─▶ acquire, or wait for records ─▶ result is final ─▶ wait until the window state is committed ─▶ reply
 //! ```
 //! Invariant: every request is answered at most `share.coordinator.write.timeout.ms` after its result is
-//! fixed.
+//! final.
 
 use chronik_net::codec::modern::{Delivery, PartitionLeader};
 use chronik_net::codec::{ErrorCode, Fault};
@@ -19,8 +20,8 @@ use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 use crate::shard::message::{Call, Reply};
 
-/// Extra time, beyond its maximum wait, that a request with nothing to return waits for windows that are
-/// still being loaded from their coordinators.
+/// If a request has nothing to return and some of its windows are still being loaded from their coordinators,
+/// it waits this much longer than its maximum wait.
 const OPENING_MS: u64 = 500;
 /// Retry delay when another shard briefly holds a fetch's budget.
 const BUDGET_MS: u64 = 5;
@@ -99,8 +100,8 @@ impl ShareLeaders {
         }
         let wait_ends_ms = context.now.mono_ms + wish.as_ref().map_or(0, |wish| wish.max_wait_ms);
         let gives_up_ms = wait_ends_ms + write_timeout_ms(context);
-        // A request with windows is processed when its windows run, after older requests. One without any is
-        // processed immediately.
+        // A request that has windows is processed when those windows run, so that older requests come first.
+        // A request without any window is processed immediately.
         let is_alone = rows.iter().all(|row| row.window == 0);
         self.pending.insert(
             number,
@@ -116,13 +117,14 @@ impl ShareLeaders {
         self.busy.insert(row.window);
         shared.waiting.insert(request);
         shared.used_ms = context.now.mono_ms;
-        // Version 1 holds the start offset.
+        // The reply waits at least for version 1 of the window, which stores the start offset.
         row.rests_on = 1;
         if row.item.is_new {
-            // Force a write, which detects whether an administrator moved the start offset while the share
-            // group was empty.
+            // Force a write. The coordinator's response shows whether an administrator moved the start offset
+            // while the share group was empty.
             shared.window.iter_mut().for_each(Window::touch);
-            // Stop the fetches of the member's older sessions, because nobody may read their responses.
+            // Stop the fetches of the member's older sessions, because the client may never read their
+            // responses.
             for other in &shared.waiting {
                 if let Some(older) =
                     self.pending.get_mut(other).filter(|older| older.holder.member == holder.member)
@@ -210,7 +212,8 @@ impl ShareLeaders {
         wish.min_bytes <= 1 || ready.sum::<usize>() >= wish.min_bytes
     }
 
-    /// Returns whether to try again: a file read or a window is pending, or another shard holds the budget.
+    /// Acquires records for a request. Returns true if the request should try again later, because a file
+    /// read is running, a window is still loading, or another shard holds the budget.
     fn acquire(&mut self, context: &mut ShardContext, pending: &mut Pending, wish: &Wish) -> bool {
         let Some((mut left, mut bytes_left)) = wish.budget.take() else {
             pending.again_ms = context.now.mono_ms + BUDGET_MS;
@@ -314,7 +317,7 @@ impl ShareLeaders {
     }
 }
 
-/// Returns the records acquired for a row to the window, because they will not be delivered.
+/// Releases the records that were acquired for a row, because they will not be delivered.
 fn take_back(window: &mut Option<Window>, holder: &Holder, row: &mut Row) {
     row.outcome.records.0.clear();
     let acquired = std::mem::take(&mut row.outcome.acquired);

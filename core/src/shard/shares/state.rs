@@ -1,8 +1,8 @@
-//! One share group in one partition that this shard leads: its window, and the reads and writes that persist
-//! the window through its share coordinator.
+//! The state of one share group in one partition that this shard leads: its window, and the reads and writes
+//! that persist the window through its share coordinator.
 //!
 //! Invariants: at most one coordinator request is in flight, and it is repeated unchanged until it gets a
-//! final response. The window is discarded when the term in which it was loaded ends.
+//! final response. The window is discarded at the end of the Raft term in which it was loaded.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ use crate::coordinator::share::{Operation, ShareKey, ShareMessage, ShareState};
 use crate::shard::Timer;
 use crate::shard::context::ShardContext;
 
-/// Back-off increment after each rejected request. The back-off grows to ten times this value, which is also
-/// the timeout for a request without a response.
+/// The back-off grows by this much after each rejected request, up to ten times this value. A request that
+/// gets no response is also repeated after ten times this value.
 const AGAIN_MS: u64 = 50;
 /// Time after which an unused window is evicted from memory.
 const IDLE_MS: u64 = 60_000;
@@ -30,7 +30,8 @@ pub(super) struct SharedPartition {
     pub partition: RaftGroupId,
     pub key: ShareKey,
     term: Term,
-    /// The state stored at the coordinator, without its runs; `None` until it has been read.
+    /// The state stored at the coordinator, without the per-record delivery states; `None` until it has been
+    /// read.
     stored: Option<ShareState>,
     /// The window; `None` until its start offset is known.
     pub window: Option<Window>,
@@ -96,7 +97,8 @@ impl SharedPartition {
         context.snapshot.groups.settings(&self.key.group).share
     }
 
-    /// Brings the window up to date with its settings, the log start and expired locks.
+    /// Updates the window: applies the current settings, drops records below the log start, and releases
+    /// expired locks.
     ///
     /// ORDER: call before each use of the window, so that no record is acknowledged under an expired lock,
     /// even if the process was suspended.

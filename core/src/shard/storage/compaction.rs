@@ -1,5 +1,6 @@
-//! Schedules compaction: which partition, when, and at what rate. The `wal` crate implements the rounds
-//! ([`Compaction`]). Each replica compacts independently.
+//! Schedules compaction: which partition, when, and at what rate. A *round* is one compaction pass over one
+//! partition log, and is implemented in the `wal` crate ([`Compaction`]). Each replica compacts
+//! independently.
 //!
 //! ```text
 //! every second: the dirtiest eligible log ─▶ a round: a sequence of steps, one job each
@@ -9,10 +10,10 @@
 //!
 //! Invariants:
 //! - A shard runs one round at a time, and so needs only one table of keys.
-//! - Only segments that recovery never reads are replaced: those older than the segment in the durable
-//!   checkpoint.
-//! - A tombstone is removed only below the offset of a committed [`EntryKind::CompactedTo`]. By then no
-//!   replica has a value that the tombstone deletes, so no new replica can copy one either.
+//! - A round replaces only segments that recovery never reads. These are the segments older than the one
+//!   recorded in the last durable WAL checkpoint.
+//! - A tombstone is removed only below the offset of a committed [`EntryKind::CompactedTo`]. By then every
+//!   replica has removed the older values of that key, so a new replica cannot copy such a value either.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ use crate::shard::message::{PeerMessage, PeerOut};
 use crate::shard::partition::Partition;
 use crate::shard::{Job, JobOwner};
 
-/// Minimum memory for keys. With less, a large log takes many rounds.
+/// Minimum memory for the table of keys. With less, compacting a large log takes many rounds.
 const KEYS_BYTES_MIN: u64 = 1 << 20;
 
 /// This shard's compaction state, and the progress of other replicas.
@@ -41,9 +42,10 @@ pub(super) struct Compactor {
     round: Option<Round>,
     /// When the logs are checked next (monotonic ms).
     look_at_ms: u64,
-    /// The base offset of the segment in the durable checkpoint, by Raft group.
+    /// For each Raft group, the base offset of the segment that the last durable WAL checkpoint records.
     checkpoint: BTreeMap<RaftGroupId, KafkaOffset>,
-    /// The base offsets of a checkpoint that is not durable yet, and its WAL write.
+    /// The WAL write of a checkpoint that is not durable yet, and the segment base offsets in that
+    /// checkpoint.
     next_checkpoint: Option<(TurnNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
     /// Partitions with a batch that cannot be compacted, and their bytes.
     uncompactable: BTreeMap<RaftGroupId, u64>,
@@ -263,8 +265,8 @@ impl Storage {
         self.proceed_compaction(context);
     }
 
-    /// Handles replaced segments. Evicts their entries from the tail, which still holds the uncompacted
-    /// versions.
+    /// Called after compaction has replaced segments. Evicts their entries from the tail, which still holds
+    /// the uncompacted versions.
     pub(super) fn segments_replaced(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if let Some(round) = self.compactor.round.take_if(|round| round.group == group)
             && let State::Replaces(compaction, last_index) = round.state
@@ -416,8 +418,8 @@ fn abandon(context: &mut ShardContext, round: Compaction) {
     }
 }
 
-/// Returns the dirty ratio of a log if compaction is due: the ratio exceeds `min.cleanable.dirty.ratio`, or
-/// dirty records are older than `max.compaction.lag.ms`.
+/// Returns the dirty ratio of a log if compaction is due, and `None` otherwise. Compaction is due if the
+/// ratio exceeds `min.cleanable.dirty.ratio`, or if dirty records are older than `max.compaction.lag.ms`.
 fn dirty_share(partition: &Partition, found: &Compactable, wall_ms: i64) -> Option<f64> {
     if found.dirty_bytes == 0 {
         return None;

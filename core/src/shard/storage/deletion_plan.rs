@@ -2,16 +2,18 @@
 //!
 //! ```text
 //!   the log start moves ──▶ its WAL write is in flight ──▶ durable ──▶ the deletion is ready ──▶ running ──▶ done
-//!   a log is reset to a new start: its files are held (not written to) from the first step to the last
 //! ```
+//! A *reset* deletes all files of a log, which then continues at a new start. The files are *held*, that is,
+//! not written to, from the first of these steps to the last.
 //!
-//! ORDER: files are deleted only up to the log start in the durable state. If recovery found fewer entries
-//! than that state implies, it would report corruption.
+//! ORDER: files are deleted only up to the log start in the Raft group's durable state. If recovery found
+//! fewer entries than that state implies, it would report corruption.
 //!
 //! Invariant: files are held until the deletion for the **newest** reset is done. Several resets can be
-//! pending: a follower with a slow disk may receive a new metadata image while it deletes its files for the
-//! previous one. Entries written to the files in between would be evicted from the tail, and possibly the
-//! WAL, and then be deleted with the files.
+//! pending: a follower with a slow disk may receive a new metadata image while it is still deleting its files
+//! for the previous image. Entries written to the files between the two resets would be lost. They would be
+//! evicted from the tail, and possibly from the WAL, and the second reset would then delete them from the
+//! files.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +44,8 @@ pub(super) struct DeletionPlan {
 }
 
 impl DeletionPlan {
-    /// Holds a Raft group's files, which are obsolete because its log is reset to continue after `begins`.
+    /// Stops writes to a Raft group's files. They are obsolete, because the log is reset to continue after
+    /// index `begins`.
     pub(super) fn hold(&mut self, group: RaftGroupId, begins: RaftIndex) {
         let newest = self.held.entry(group).or_default();
         *newest = begins.max(*newest);
@@ -70,7 +73,7 @@ impl DeletionPlan {
         }
     }
 
-    /// Makes the deletions ready that waited for WAL writes up to `turn`.
+    /// Marks as ready the deletions that waited for WAL writes up to `turn`.
     pub(super) fn durable(&mut self, turn: TurnNumber) {
         while let Some(entry) = self.by_turn.first_entry()
             && *entry.key() <= turn
@@ -124,7 +127,8 @@ impl DeletionPlan {
         self.by_turn.values_mut().for_each(|drops| drops.retain(|(other, _)| *other != group));
     }
 
-    /// While files are held, only the deletion for the newest reset is worth running.
+    /// Returns whether a deletion should still run. While files are held, only the deletion for the newest
+    /// reset should.
     fn is_wanted(&self, group: RaftGroupId, drop: Deletion) -> bool {
         self.held.get(&group).is_none_or(|newest| match drop {
             Deletion::Below(_) => false,
@@ -193,7 +197,7 @@ mod tests {
         assert_eq!(drops.take(GROUP), None, "the reset deletes all files");
         drops.now(GROUP, all(12));
         drops.hold(GROUP, RaftIndex(22));
-        assert_eq!(drops.take(GROUP), None, "it is out of date");
+        assert_eq!(drops.take(GROUP), None, "a newer reset supersedes this deletion");
         drops.now(GROUP, all(22));
         drops.now(GROUP, below(22));
         assert_eq!(drops.take(GROUP), Some(all(22)), "a smaller deletion does not replace the reset");
@@ -208,18 +212,18 @@ mod tests {
         assert_eq!(begin(&mut drops), Some(below(3)));
         drops.now(GROUP, below(9));
         drops.failed(GROUP);
-        assert_eq!(begin(&mut drops), Some(below(9)), "the newer one has come meanwhile");
+        assert_eq!(begin(&mut drops), Some(below(9)), "a newer deletion replaces the failed one");
         assert!(!drops.done(GROUP));
         drops.hold(GROUP, RaftIndex(12));
         drops.now(GROUP, all(12));
         assert_eq!(begin(&mut drops), Some(all(12)));
         drops.hold(GROUP, RaftIndex(22));
         drops.failed(GROUP);
-        assert_eq!(drops.take(GROUP), None, "the next one is not durable yet");
+        assert_eq!(drops.take(GROUP), None, "the newer reset is not durable yet");
     }
 
     #[test]
-    fn a_partition_that_comes_back_begins_afresh() {
+    fn removed_partition_leaves_no_pending_deletion() {
         let mut drops = DeletionPlan::default();
         drops.hold(GROUP, RaftIndex(12));
         drops.after(TurnNumber(1), GROUP, all(12));

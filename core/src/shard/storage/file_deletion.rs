@@ -18,9 +18,9 @@ use crate::shard::partition::Partition;
 use crate::shard::{Job, JobOwner};
 
 impl Storage {
-    /// Handles a partition's log start moving to `offset`. Raft's log start follows as far as whole segments
-    /// can be deleted. The offset itself is stored in the Raft group's state, so that it outlives the entry
-    /// that set it.
+    /// Handles a partition's log start offset moving to `offset`. The first index of the Raft log advances
+    /// too, but only by whole segments. The exact offset is stored in the Raft group's state, so that it
+    /// survives the deletion of the entry that set it.
     pub(crate) fn log_start_moved(
         &self,
         context: &mut ShardContext,
@@ -34,7 +34,8 @@ impl Storage {
         context.driver.compact_to(group, start, producers);
     }
 
-    /// Replaces the metadata log before the entry at `at`, whose offset is `offset`, with an image.
+    /// Replaces the metadata log before the entry at index `at` with an image. `offset` is the offset of that
+    /// entry.
     pub(crate) fn metadata_image_made(
         &mut self,
         context: &mut ShardContext,
@@ -81,8 +82,9 @@ impl Storage {
         self.deletions.is_held(group)
     }
 
-    /// Deletes segments that were still active when the log start passed them and have since been closed.
-    /// This advances the durable log start, and the deletion follows.
+    /// Deletes segments that are below the log start, but were still active when the log start moved and have
+    /// been closed since. This writes a new Raft log start to the WAL. The files are deleted once that is
+    /// durable.
     pub(super) fn delete_closed_segments(&self, context: &mut ShardContext, group: RaftGroupId) {
         if let Some(start) = self.new_file_start(context, group)
             && let (Some(begins), Some(partition)) =
@@ -104,8 +106,8 @@ impl Storage {
         }
     }
 
-    /// Returns where the files would begin if everything below the log start were deleted, or `None` while
-    /// the log is about to be reset.
+    /// Returns where the files would begin if all whole segments below the log start were deleted. Returns
+    /// `None` while the log is about to be reset.
     fn new_file_start(&self, context: &ShardContext, group: RaftGroupId) -> Option<LogStart> {
         if group == RaftGroupId::METADATA || self.deletions.is_held(group) {
             return None;
@@ -212,13 +214,14 @@ impl Storage {
 /// Handles the result of a file deletion step.
 pub(crate) fn files_deleted(context: &mut ShardContext, done: FileDone) {
     match done {
-        // Fatal, because a topic of the same name could never write its files.
-        FileDone::Moved(Err(error)) => context.fail(format!("files of a deleted partition: {error}")),
+        // This is fatal because the old directory remains, so a new topic of the same name could never write
+        // its files.
+        FileDone::Moved(Err(error)) => context.fail(format!("cannot move aside the files of a deleted partition: {error}")),
         FileDone::Unlinked(Err(error @ FilesError::Fatal { .. })) => {
             context.fail(format!("segment pool: {error}"))
         }
         FileDone::Unlinked(Err(error)) => {
-            tracing::warn!(%error, "files of a deleted partition stay until the next start");
+            tracing::warn!(%error, "cannot remove the files of a deleted partition; they remain until the next start");
         }
         _ => {}
     }

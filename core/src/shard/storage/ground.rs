@@ -2,10 +2,11 @@
 //! segment, to which large batches are written directly (core/docs/large-batches.md).
 //!
 //! ```text
-//! large batches are written behind ─▶ file synced ─▶ segment is in a checkpoint ─▶ blocks allocated ─▶ direct-write region
+//! write-behind sees large batches ─▶ file synced ─▶ segment recorded in a WAL checkpoint ─▶ blocks allocated ─▶ direct-write region
 //! ```
 //! Each step starts when the previous one has finished and no other job is using the files. A new segment
-//! starts again at the first step. The same partitions create their segments from files in the segment pool.
+//! starts again at the first step. Partitions that receive large batches also reuse files from the segment
+//! pool for their new segments.
 
 use std::collections::BTreeMap;
 
@@ -32,13 +33,14 @@ const SPARE_PART: u64 = 4;
 #[derive(Debug, Default)]
 pub(super) struct Grounds {
     wanted: BTreeMap<RaftGroupId, Wanted>,
-    /// Removed replicas whose files may still receive direct writes, until the given WAL write is durable.
+    /// Removed replicas whose files may still receive direct writes. Each is kept until the given WAL write
+    /// is durable.
     in_use: BTreeMap<RaftGroupId, TurnNumber>,
     /// Bytes written directly since file syncs were last requested for a checkpoint.
     placed_bytes: u64,
     /// The file syncs that the next checkpoint waits for: each Raft group with the index to reach.
     awaited: Vec<(RaftGroupId, RaftIndex)>,
-    /// When a large batch of any partition was last written behind (monotonic ms).
+    /// When write-behind last wrote a large batch of any partition (monotonic ms).
     large_at_ms: Option<u64>,
 }
 
@@ -46,7 +48,7 @@ pub(super) struct Grounds {
 struct Wanted {
     /// The first checkpoint that includes the active segment, and its WAL write.
     checkpoint: Option<(TurnNumber, FlushPoint)>,
-    /// When a large batch was last written behind (monotonic ms).
+    /// When write-behind last wrote a large batch of this partition (monotonic ms).
     large_at_ms: u64,
     /// Bytes of all large batches so far.
     large_bytes: u64,
@@ -62,7 +64,7 @@ impl Grounds {
             if let Some(wanted) = self.wanted.get_mut(group)
                 && wanted.checkpoint.is_none_or(|(_, known)| known.segment_base != point.segment_base)
             {
-                // A flush point without any batch does not refer to a file.
+                // At position 0 the segment has no batch, so its file may not exist yet.
                 wanted.checkpoint = (point.position > 0).then_some((turn, *point));
             }
         }
@@ -86,8 +88,9 @@ impl Storage {
         self.grounds.placed_bytes += bytes as u64;
     }
 
-    /// Syncs files and writes a checkpoint before recovery would have to read more directly written data than
-    /// the WAL itself may hold. One WAL segment can refer to gigabytes of directly written batches.
+    /// Bounds the amount of directly written data that recovery must read. When that amount reaches the WAL
+    /// size limit, syncs the files and writes a checkpoint. The WAL size limit alone is not enough, because
+    /// one WAL segment can refer to gigabytes of directly written batches.
     pub(crate) fn keep_starts_short(&mut self, context: &mut ShardContext) {
         let is_synced = |(group, index): &(RaftGroupId, RaftIndex)| {
             context.partitions.get(group).is_none_or(|partition| partition.files.synced().index >= *index)
@@ -134,7 +137,8 @@ impl Storage {
             return false;
         }
         if is_large(context, group, large_bytes(context, entries)) {
-            // Only the partitions in this table release what they have allocated.
+            // Add the partition to `wanted`, because only partitions in that map later release their unused
+            // space.
             self.grounds.wanted.entry(group).or_default().large_at_ms = context.now.mono_ms;
         }
         self.grounds.wanted.contains_key(&group)
@@ -203,8 +207,8 @@ impl Storage {
         self.give_back(context, idle);
     }
 
-    /// At shutdown, truncates the stale bytes from segments that were created from a file in the segment
-    /// pool.
+    /// At shutdown, truncates the segments that reuse a file from the segment pool, to remove the file's old
+    /// contents after the last record.
     pub(crate) fn cut_stale_bytes(&mut self, context: &mut ShardContext) {
         let has_stale =
             |group: &RaftGroupId| context.partitions.get(group).is_some_and(|p| p.files.has_stale_bytes());
@@ -234,9 +238,10 @@ impl Storage {
     }
 
     /// Called before a replica is removed. If direct writes to its files may be pending, keeps the files
-    /// until the WAL write with the removal mark is durable.
+    /// until the WAL write `mark`, which records the removal, is durable.
     ///
-    /// ORDER: if recovery finds the WAL without that mark, it looks for the batches in the files.
+    /// ORDER: if the removal is not in the WAL after a crash, recovery looks for the directly written batches
+    /// in these files.
     pub(crate) fn keep_while_written(
         &mut self,
         context: &ShardContext,
@@ -269,15 +274,16 @@ pub(super) fn large_bytes<'a>(
     lengths.filter(|length| *length >= context.wal.placed_bytes_min()).sum()
 }
 
-/// Whether a partition that has this many bytes of large batches in one append should write directly.
+/// Returns whether a partition should use direct writes, given that one append contained `bytes` bytes of
+/// large batches.
 fn is_large(context: &ShardContext, group: RaftGroupId, bytes: u64) -> bool {
     bytes * 2 >= context.limits.write_behind_bytes
         && !context.space.is_low()
         && group != RaftGroupId::METADATA
 }
 
-/// Deletes files from the segment pool that are too old, or when disk space is scarce. Shard 0 does this for
-/// the whole node.
+/// Deletes files from the segment pool if they are too old or disk space is low. Shard 0 does this for the
+/// whole node.
 pub(super) fn trim_pool(context: &mut ShardContext) {
     if context.id.0 == 0 && context.store.cache.pooled_bytes() > 0 {
         let job = pool_job(context, None);

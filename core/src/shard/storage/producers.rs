@@ -1,14 +1,15 @@
 //! Stores the producer state of a shard's partitions, and keeps it within its limits.
 //!
-//! When the log start moves, the state that could only be rebuilt from the deleted log is stored in the Raft
-//! group's state in the WAL. The Raft group's state is rewritten with every vote, so a large producer state
-//! spills to a snapshot file:
+//! When the log start moves, the producer state as of the new log start (the *log start state*) can no longer
+//! be rebuilt from the log. It is therefore stored in the WAL, as part of the Raft group's state. The Raft
+//! group's state is written again at every vote, so a large producer state is moved ("spilled") to a snapshot
+//! file:
 //!
 //! ```text
-//! large state in the WAL ─▶ snapshot file is durable ─▶ the WAL keeps only the transactions that span the log start
+//! large state in the WAL ─▶ snapshot file is durable ─▶ the WAL keeps only the transactions that are open at the log start
 //! ```
-//! Invariant: the WAL's copy is complete unless a durable snapshot file at or above the log start exists. A
-//! Raft snapshot is therefore never taken from the WAL's copy, but from the state in memory.
+//! Invariant: the WAL's copy is complete unless a durable snapshot file at or above the log start exists.
+//! Because the WAL's copy may be incomplete, a Raft snapshot is always built from the state in memory.
 
 use bytes::Bytes;
 use chronik_net::peer::frame::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX, PIECES_FROM};
@@ -59,7 +60,8 @@ impl Storage {
         };
         let (start, applied) = (state.log_start.base_offset, partition.applied);
         if partition.files.has_kept_snapshot(start) {
-            // If very many transactions span the log start, spilling saves nothing.
+            // If very many transactions are open at the log start, the WAL's copy would not shrink, so do not
+            // rewrite it.
             if self.start_state(context, partition, start).len() < state.snapshot_data.len() {
                 self.log_start_moved(context, group, partition.log_start);
             }
@@ -74,7 +76,8 @@ impl Storage {
     /// replay too much, or if a large state in the WAL is waiting to be spilled.
     pub(super) fn keep_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
-        // A large state is written only after at least as many bytes of records as its own size.
+        // To bound the cost of snapshots, write one only after at least as many bytes of records as the
+        // snapshot itself takes.
         let bytes = context.limits.producer_replay_bytes.max(partition.producers.snapshot_bytes_max() as u64);
         let start = context.driver.log_start(group).unwrap_or_default().base_offset;
         let is_awaited =
@@ -120,9 +123,9 @@ pub(crate) fn complete_snapshot(
     });
 }
 
-/// Encodes the log start state so that it fits a frame of `frame_bytes`. Beyond two million batches it does
-/// not fit. Then each producer's older batches are omitted and, if that is not enough, the producers outside
-/// transactions too.
+/// Encodes the log start state so that it fits in a frame of `frame_bytes`. The complete state does not fit
+/// if it tracks more than two million batches. In that case only the last batch of each producer is kept. If
+/// the state is still too large, the producers that are not in a transaction are omitted too.
 fn start_state_within(
     context: &ShardContext,
     partition: &Partition,
@@ -146,7 +149,8 @@ fn start_state_within(
     data
 }
 
-/// Removes expired producers of a partition. At a limit, also those that Kafka would have expired.
+/// Removes the expired producers of a partition. If a producer limit is reached, also evicts producers by the
+/// timestamp of their last record, as Kafka would.
 pub(super) fn expire_producers(context: &mut ShardContext, group: RaftGroupId) {
     let (wall_ms, is_shard_full) = (context.now.wall_ms, context.has_all_producers());
     let Some(partition) = context.partitions.get_mut(&group) else { return };

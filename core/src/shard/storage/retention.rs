@@ -18,7 +18,7 @@ impl Storage {
     pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
-        // A disk that is low on space does not wait for `file.delete.delay.ms`.
+        // If the disk is low on space, unlink the files without waiting for `file.delete.delay.ms`.
         let due_ms = if context.space.is_low() { u64::MAX } else { now_ms };
         for group in &groups {
             let job = context.partitions.get_mut(group).and_then(|partition| partition.files.tick(due_ms));
@@ -67,7 +67,7 @@ fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
         topic = &*partition.name.topic,
         partition = partition.name.index,
         log_start = start.0,
-        "retention moves the log start"
+        "deleting old segments because of retention"
     );
     context.propose_trim(group, start);
 }

@@ -1,10 +1,11 @@
 //! Frees the oldest WAL segment, with a bounded amount of work per shard step (core/docs/safety.md, rule 4).
 //!
 //! ```text
-//! find data that is only in the oldest segment ─▶ write and sync those files, or rewrite those states and entries to the WAL
-//! ─▶ checkpoint ─▶ once it is durable: release
+//! find data that is only in the oldest segment ─▶ write it to the partition files and sync them, or write it to the WAL again
+//! ─▶ write a checkpoint ─▶ the checkpoint is durable ─▶ release the segment
 //! ```
-//! [`ShardWal::release_oldest`] checks everything again, so a mistake here can only keep a segment too long.
+//! [`ShardWal::release_oldest`] checks all conditions again, so a bug here can keep a segment too long, but
+//! cannot free it too early.
 //!
 //! [`ShardWal::release_oldest`]: chronik_wal::shard_wal::ShardWal::release_oldest
 
@@ -19,16 +20,17 @@ use crate::shard::context::ShardContext;
 /// Maximum number of rewrites and flush requests per step.
 const STEP_MAX: usize = 256;
 
-/// Unwritten entries of a Raft group up to this total size are rewritten to the WAL instead of being flushed
-/// to files.
+/// If a Raft group's unwritten entries total at most this many bytes, they are written to the WAL again
+/// instead of being flushed to the partition files.
 const COPY_BYTES_MAX: u64 = 1024;
 
 /// Time allowed for files to be written and synced before the oldest segment's dependencies are checked
 /// again.
 const ASK_EVERY_MS: u64 = 5;
 
-/// Maximum bytes of uncommitted entries rewritten at once: more than a shard keeps in memory. A segment can
-/// refer to more bytes than it holds, because of direct writes.
+/// Maximum bytes of uncommitted entries that are written to the WAL again at once. This is more than a shard
+/// keeps in memory. The WAL segment size would be too small a limit, because with direct writes a segment can
+/// refer to more bytes than it holds.
 const REWRITE_BYTES_MAX: u64 = 1 << 30;
 
 /// The progress of WAL recycling.
@@ -68,8 +70,9 @@ impl Storage {
         self.may_recycle(context).then_some(self.recycling.ask_at_ms)
     }
 
-    /// Returns whether to recycle now. Nothing is recycled while the WAL is retained after corruption. At
-    /// twice the WAL's size limit, produce requests then wait for the repair.
+    /// Returns whether to recycle now. While a corrupt partition needs the WAL for its repair, WAL segments
+    /// are kept instead of recycled. If the WAL then reaches twice its size limit, produce requests wait for
+    /// the repair.
     fn may_recycle(&self, context: &ShardContext) -> bool {
         context.wal.recycle_wanted() && !self.is_damage_in_wal(context)
     }
@@ -86,9 +89,10 @@ impl Storage {
             let flushed = partition.map(|p| p.files.synced()).or_else(kept).unwrap_or_default().index;
             let applied = driver.applied(group).unwrap_or_default();
             let written = partition.map_or(RaftIndex(0), |p| p.files.written().index);
-            // Treat a few hundred bytes as uncommitted, so that they are rewritten to the WAL instead of
-            // being written to their own file and synced. They must all still be in memory, so this applies
-            // only if no written entries are waiting for a sync.
+            // If a partition has only a few hundred unwritten bytes, report them as uncommitted. They are
+            // then written to the WAL again, which is cheaper than writing and syncing the partition's own
+            // file. This requires all unsynced entries to be in memory, so it applies only if the files have
+            // no unsynced entries.
             let is_small =
                 partition.is_some_and(|p| p.unwritten_bytes <= COPY_BYTES_MAX) && written == flushed;
             let committed = if is_small { flushed } else { applied };

@@ -1,14 +1,14 @@
 //! Write-behind: helper threads write applied entries from Raft's tail to the partition files, in large
 //! chunks.
 //!
-//! Acknowledgements do not wait for it; only freeing resources does. An entry may leave the tail once it is
-//! in its file, and a WAL segment may be reused once the files that it covers are synced
-//! (`wal_recycling.rs`). A partition is written when it has `write_behind_bytes` of unwritten entries, when
-//! its oldest unwritten entry reaches `write_behind_age_ms`, when memory runs short, or when recycling
-//! requires it.
+//! Acknowledgements do not wait for write-behind. It is needed only to free memory and WAL space: an entry
+//! may leave the tail once it is in its file, and a WAL segment may be reused once the files that it covers
+//! are synced (`wal_recycling.rs`). A partition is written when it has `write_behind_bytes` of unwritten
+//! entries, when its oldest unwritten entry reaches `write_behind_age_ms`, when memory runs short, or when
+//! recycling requires it.
 //!
-//! ORDER: only applied, hence committed, entries are written (core/docs/safety.md, rule 6). Nothing is
-//! written while the files are about to be reset (`deletion_plan.rs`).
+//! ORDER: only applied entries are written, so the files hold only committed entries (core/docs/safety.md,
+//! rule 6). Nothing is written while the files are about to be reset (`deletion_plan.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -30,10 +30,12 @@ const FILE_JOBS_MAX: usize = 16;
 /// Maximum bytes of entries considered for one append.
 const APPEND_BYTES_MAX: u64 = 8 << 20;
 
-/// Time after a consumer's last file read during which writes to that partition go through the page cache,
-/// because a consumer that is behind the tail will soon read them. Otherwise caching is useless, and large
-/// chunks bypass the page cache. Measured CPU per GB with 64 KiB batches, with and without the page cache:
-/// 2.1 and 1.55 s on one node, 4.25 and 3.15 s on three nodes together.
+/// For this long after a consumer has read a partition's files, writes to that partition go through the page
+/// cache. That consumer is behind the tail and will soon read the new data. Otherwise the page cache is
+/// useless, and large chunks bypass it.
+///
+/// Measured CPU time per GB with 64 KiB batches: on one node, 2.1 s with the page cache and 1.55 s without;
+/// on three nodes together, 4.25 s with and 3.15 s without.
 const READ_LATELY_MS: u64 = 60_000;
 
 /// Retry delay for file writes after the disk was full.
@@ -47,7 +49,7 @@ const OCCUPIED_RETRY_MS: u64 = 20;
 pub struct WriteBehind {
     /// Partitions to be written now.
     urgent: BTreeSet<RaftGroupId>,
-    /// Partitions with unwritten entries, by the time of the oldest.
+    /// Partitions with unwritten entries, ordered by the time of their oldest unwritten entry.
     by_age: BTreeSet<(u64, RaftGroupId)>,
     /// Partitions whose files are to be synced once they are written up to this index.
     to_sync: BTreeMap<RaftGroupId, RaftIndex>,
@@ -90,8 +92,8 @@ impl Storage {
         if partition.unwritten_bytes >= context.limits.write_behind_bytes {
             self.write_behind.urgent.insert(group);
         } else if partition.unwritten_bytes > 0 {
-            // The empty entry that starts a term is not written until the first batch, so that thousands of
-            // empty partitions create no files.
+            // A partition whose only unwritten entry is the empty one that starts a term is not scheduled.
+            // Thousands of empty partitions therefore create no files.
             self.write_behind.by_age.insert((since_ms, group));
         }
         self.write_behind.note(&mut context.memory);
@@ -122,8 +124,8 @@ impl Storage {
         }
         self.write_behind.retry_at_ms = None;
         self.deletions.ready().into_iter().for_each(|group| self.start_deletion(context, group));
-        // Syncs first: a partition that is written all the time would otherwise never be synced, and its WAL
-        // never freed.
+        // Start syncs before appends. Otherwise a partition that is written all the time would never be
+        // synced, and its WAL segments would never be freed.
         let to_sync: Vec<RaftGroupId> = self.write_behind.to_sync.keys().copied().collect();
         to_sync.into_iter().for_each(|group| self.start_sync(context, group));
         let free = FILE_JOBS_MAX.saturating_sub(self.write_behind.in_flight);
@@ -182,8 +184,9 @@ impl Storage {
         let policy = RollPolicy { jitter_ms, ..policy };
         let offset = partition.high_watermark;
         let producers = &partition.producers;
-        // Write a snapshot even without any producer, because recovery replays the log from the newest
-        // snapshot. A large state is not written for every segment (`producers.rs`).
+        // Write a producer snapshot even if there are no producers, because recovery replays the log from the
+        // newest snapshot. If the producer state is large, it is not written with every segment
+        // (`producers.rs`).
         let is_small = producers.snapshot_bytes_max() <= context.limits.producer_state_bytes_max;
         let may_snapshot = is_small && partition.may_snapshot_producers(context.wal.durable_turn());
         let mut snapshot = |_| {

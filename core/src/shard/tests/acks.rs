@@ -25,13 +25,13 @@ fn acks_1_is_answered_from_the_leaders_disk_alone() {
     let call = cluster.ask_produce(leader, group, value(), Acks::Leader);
     let all = cluster.ask_produce(leader, group, value(), Acks::All);
     cluster.settle();
-    assert!(cluster.produced(leader, call).is_none(), "not before its disk has it");
+    assert!(cluster.produced(leader, call).is_none(), "acks=1 waits for the leader's disk");
     cluster[leader].hold_turns = false;
     cluster[leader].write_turn();
     cluster.settle();
-    let outcome = cluster.produced(leader, call).expect("its disk has it");
+    let outcome = cluster.produced(leader, call).expect("the batch is on the leader's disk");
     assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 0));
-    assert_eq!(cluster.high_watermark(leader, group), 0, "nobody reads it before it is committed");
+    assert_eq!(cluster.high_watermark(leader, group), 0, "consumers cannot read the batch before it is committed");
     assert!(cluster.produced(leader, all).is_none());
 }
 
@@ -56,12 +56,12 @@ fn acks_all_waits_for_as_many_disks_as_the_topic_wants() {
     cluster[slow].hold_turns = true;
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
     cluster.settle();
-    assert_eq!(cluster.high_watermark(leader, group), 1, "the quorum has it");
-    assert!(cluster.produced(leader, call).is_none(), "two disks are not three");
+    assert_eq!(cluster.high_watermark(leader, group), 1, "a quorum has the batch");
+    assert!(cluster.produced(leader, call).is_none(), "min.insync.replicas=3 requires the third disk");
     cluster[slow].hold_turns = false;
     cluster[slow].write_turn();
     cluster.settle();
-    assert_eq!(cluster.produced(leader, call).expect("three disks have it").error, ErrorCode::None);
+    assert_eq!(cluster.produced(leader, call).expect("the batch is on all three disks").error, ErrorCode::None);
 }
 
 #[test]
@@ -77,12 +77,12 @@ fn produce_is_rejected_before_the_append_while_the_isr_is_too_small() {
     assert_eq!(
         cluster[leader].shard.context.driver.log_end_offset(group).map(|end| end.0),
         Some(0),
-        "and not appended"
+        "the rejected batch is not appended"
     );
     assert_eq!(cluster.produce(leader, group, value(), Acks::Leader).error, ErrorCode::None);
     cluster.restart(gone);
-    cluster.wait_until("it is in sync again", |cluster| cluster.in_sync(leader, group).len() == 3);
-    assert_eq!(cluster.high_watermark(gone, group), 1, "it has caught up");
+    cluster.wait_until("the restarted follower rejoins the ISR", |cluster| cluster.in_sync(leader, group).len() == 3);
+    assert_eq!(cluster.high_watermark(gone, group), 1, "the restarted follower has caught up");
     assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
 }
 
@@ -105,7 +105,7 @@ fn min_insync_replicas_is_capped_at_the_replica_count() {
     cluster[slow].hold_turns = false;
     cluster[slow].write_turn();
     cluster.settle();
-    assert_eq!(cluster.produced(leader, call).expect("three disks have it").error, ErrorCode::None);
+    assert_eq!(cluster.produced(leader, call).expect("the batch is on all three disks").error, ErrorCode::None);
     cluster.kill(slow, true);
     cluster.settle();
     assert_eq!(figures(&cluster), (1, 0));
@@ -139,12 +139,12 @@ fn a_follower_that_lags_too_long_is_out_of_sync_until_it_has_caught_up() {
         cluster.produce(leader, group, value(), Acks::All);
         cluster.advance(100);
     }
-    assert_eq!(cluster.in_sync(leader, group).len(), 3, "the allowed lag has not passed yet");
+    assert_eq!(cluster.in_sync(leader, group).len(), 3, "replica.lag.time.max.ms has not passed yet");
     cluster.advance(1_000);
     assert!(!cluster.in_sync(leader, group).contains(&silent));
     assert_eq!(cluster.in_sync(leader, group).len(), 2);
     cluster.resume(silent);
-    cluster.wait_until("it is back", |cluster| cluster.in_sync(leader, group).len() == 3);
+    cluster.wait_until("the follower rejoins the ISR", |cluster| cluster.in_sync(leader, group).len() == 3);
     assert_eq!(cluster.high_watermark(silent, group), 15);
 }
 

@@ -39,7 +39,7 @@ fn is_acknowledged(cluster: &mut Cluster, leader: i32, group: RaftGroupId, acks:
 }
 
 #[test]
-fn only_write_caching_turns_it_on_and_the_flush_configs_turn_it_off() {
+fn early_acks_need_write_caching_and_are_disabled_by_strict_flush_configs() {
     let flush = [("flush.ms", "5000"), ("flush.messages", "5000")];
     let off = [&[][..], &flush, &[ON, ("flush.ms", "0")], &[ON, ("flush.messages", "1")]];
     for (configs, is_early) in off.into_iter().map(|configs| (configs, false)).chain([(&[ON][..], true)]) {
@@ -66,7 +66,7 @@ fn acks_all_needs_every_voter_and_acks_1_the_leader() {
     assert!(cluster.produced(leader, call).is_none());
     stall_disks(&mut cluster, false);
     cluster.advance(2);
-    assert_eq!(cluster.produced(leader, call).expect("a majority has synced it").error, ErrorCode::None);
+    assert_eq!(cluster.produced(leader, call).expect("a majority has synced the batch").error, ErrorCode::None);
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn flush_ms_and_flush_messages_bound_what_can_be_lost() {
 }
 
 #[test]
-fn more_batches_than_raft_keeps_in_flight_are_acknowledged_and_outlive_a_kill_of_all() {
+fn early_acks_beyond_the_raft_inflight_limit_survive_killing_all_processes() {
     let (mut cluster, group, leader) = cached(&[ON]);
     stall_disks(&mut cluster, true);
     assert!((0..200).all(|_| is_acknowledged(&mut cluster, leader, group, Acks::All)));
@@ -98,7 +98,7 @@ fn more_batches_than_raft_keeps_in_flight_are_acknowledged_and_outlive_a_kill_of
 }
 
 #[test]
-fn a_power_cut_of_any_one_node_loses_nothing_while_any_other_is_away() {
+fn power_cut_of_one_node_loses_nothing_while_another_is_down() {
     for (lost, away) in (0..3).flat_map(|lost| (1..3).map(move |step| (lost + 1, (lost + step) % 3 + 1))) {
         let (mut cluster, group, leader) = cached(&[ON]);
         stall_disks(&mut cluster, true);
@@ -106,7 +106,7 @@ fn a_power_cut_of_any_one_node_loses_nothing_while_any_other_is_away() {
         [lost, away].into_iter().for_each(|node| cluster.kill(node, true));
         cluster.restart(lost);
         stall_disks(&mut cluster, false);
-        assert_eq!(cluster.read_all(group, 0), [0, 1], "{lost} lost power, {away} is away");
+        assert_eq!(cluster.read_all(group, 0), [0, 1], "node {lost} lost power, and node {away} is still down");
     }
 }
 
@@ -119,7 +119,7 @@ fn a_retry_of_a_batch_that_was_acknowledged_early_is_stored_once() {
     let calls: Vec<Call> = sequences.iter().map(send).collect();
     cluster.settle();
     for (call, sequence) in calls.into_iter().zip(sequences) {
-        let outcome = cluster.produced(leader, call).expect("it is acknowledged early");
+        let outcome = cluster.produced(leader, call).expect("the batch is acknowledged early");
         assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, i64::from(sequence) + 1));
     }
     stall_disks(&mut cluster, false);

@@ -7,7 +7,7 @@ use super::*;
 use crate::shard::message::*;
 
 #[test]
-fn a_record_is_on_every_node_and_outlives_each() {
+fn records_survive_the_failure_of_each_leader() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     for round in 0..3 {
@@ -19,7 +19,7 @@ fn a_record_is_on_every_node_and_outlives_each() {
         assert_ne!(other, leader);
         assert_eq!(cluster.read_all(group, 0), (0..=round).collect::<Vec<_>>());
         cluster.restart(leader);
-        cluster.wait_until("it has caught up", |cluster| cluster.high_watermark(leader, group) > round);
+        cluster.wait_until("the restarted node has caught up", |cluster| cluster.high_watermark(leader, group) > round);
     }
     cluster.leader(RaftGroupId::METADATA);
 }
@@ -41,7 +41,7 @@ fn isolated_leader_acknowledges_nothing_and_its_uncommitted_tail_is_replaced() {
     let kept = cluster.produce(new, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
     assert_eq!((kept.error, kept.base_offset.0), (ErrorCode::None, 1));
     cluster.heal();
-    cluster.wait_until("the old one follows", |cluster| cluster.high_watermark(old, group) == 3);
+    cluster.wait_until("the old leader has the new leader's log", |cluster| cluster.high_watermark(old, group) == 3);
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2]);
 }
 
@@ -55,12 +55,12 @@ fn suspended_node_catches_up() {
     let new = cluster.leader(group);
     cluster.produce(new, group, records_of(&[b"value"], WALL_MS), Acks::All);
     cluster.resume(old);
-    cluster.wait_until("it has caught up", |cluster| cluster.high_watermark(old, group) == 1);
+    cluster.wait_until("the resumed node has caught up", |cluster| cluster.high_watermark(old, group) == 1);
     assert_eq!(cluster.leader(group), new);
 }
 
-/// After all nodes restart, the last entry of the metadata log may not be known to be committed. The data of
-/// the topic that it created must be kept until it is.
+/// After all nodes restart, the last entry of the metadata log may not be known to be committed. If that
+/// entry created a topic, the topic's data must be kept until the commit is known.
 #[test]
 fn a_new_topic_and_its_records_outlive_a_power_cut_of_all() {
     let (mut cluster, group, leader) = Cluster::led();

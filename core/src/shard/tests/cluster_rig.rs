@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Restarts a killed node with an empty disk.
     pub(crate) fn restart_wiped(&mut self, node: i32) {
-        assert!(self.down.remove(&NodeId(node)), "it was killed");
+        assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
         let place = node as usize - 1;
         let killed = self.nodes.remove(place);
         let disks = killed.setup.disks + 1;
@@ -165,7 +165,7 @@ impl Cluster {
     }
 
     fn start_again(&mut self, node: i32, survival: Survival) {
-        assert!(self.down.remove(&NodeId(node)), "it was killed");
+        assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
         let place = node as usize - 1;
         let killed = self.nodes.remove(place);
         self.nodes.insert(place, killed.crash_at(self.now, survival));
@@ -179,7 +179,7 @@ impl Cluster {
 
     /// Resumes a paused node. Its queued messages are still waiting, and its clock jumps to the present.
     pub(crate) fn resume(&mut self, node: i32) {
-        assert!(self.paused.remove(&NodeId(node)), "it was paused");
+        assert!(self.paused.remove(&NodeId(node)), "the node must have been paused");
         let now = self.now;
         self[node].now = now;
     }
@@ -271,7 +271,7 @@ impl Cluster {
         self.settle();
         let end_ms = self.now.mono_ms + PATIENCE_MS;
         while !holds(self) {
-            assert!(self.now.mono_ms < end_ms, "this never happens: {what}");
+            assert!(self.now.mono_ms < end_ms, "timed out waiting until {what}");
             self.advance(5);
         }
     }
@@ -280,8 +280,8 @@ impl Cluster {
 
     /// Waits until a running node leads the Raft group, and returns that node.
     pub(crate) fn leader(&mut self, group: RaftGroupId) -> i32 {
-        self.wait_until("somebody leads", |cluster| cluster.leader_now(group).is_some());
-        self.leader_now(group).expect("somebody leads")
+        self.wait_until("the Raft group has a leader", |cluster| cluster.leader_now(group).is_some());
+        self.leader_now(group).expect("the Raft group has a leader")
     }
 
     /// Returns the running node that leads the Raft group in the newest term.
@@ -325,7 +325,7 @@ impl Cluster {
         match self.answer(controller, Request::Controller { request: Box::new(request), timeout_ms: 10_000 })
         {
             Reply::Controller(reply) => *reply,
-            other => panic!("an answer of the controller, not {other:?}"),
+            other => panic!("expected a controller reply, got {other:?}"),
         }
     }
 
@@ -340,9 +340,9 @@ impl Cluster {
         let controller = self.leader(RaftGroupId::METADATA);
         let request = creation_of(name, partitions, replicas, configs);
         let Reply::Controller(reply) = self.answer(controller, request) else {
-            panic!("an answer of the controller")
+            panic!("expected a controller reply")
         };
-        let ControllerReply::CreateTopics(made) = *reply else { panic!("an answer to CreateTopics") };
+        let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a CreateTopics response") };
         assert_eq!(made.topics[0].error_code, 0, "{made:?}");
         let groups: Vec<RaftGroupId> =
             (0..partitions).map(|number| self[controller].group(name, number as usize)).collect();
@@ -362,7 +362,7 @@ impl Cluster {
     pub(crate) fn answer_to(&mut self, node: i32, call: Call) -> Reply {
         let answered = |cluster: &Self| cluster[node].replies.iter().any(|(asked, _)| *asked == call);
         self.wait_until("the request is answered", answered);
-        self[node].take(call).expect("it is answered")
+        self[node].take(call).expect("the request is answered")
     }
 
     /// Produces to a node.
@@ -375,7 +375,7 @@ impl Cluster {
     ) -> ProduceOutcome {
         match self.answer(node, Request::Produce(slice(vec![(group, records)], acks))) {
             Reply::Produce(mut outcomes) => outcomes.remove(0),
-            other => panic!("an answer to Produce, not {other:?}"),
+            other => panic!("expected a Produce reply, got {other:?}"),
         }
     }
 
@@ -394,7 +394,7 @@ impl Cluster {
     pub(crate) fn produced(&mut self, node: i32, call: Call) -> Option<ProduceOutcome> {
         match self[node].take(call)? {
             Reply::Produce(mut outcomes) => Some(outcomes.remove(0)),
-            other => panic!("an answer to Produce, not {other:?}"),
+            other => panic!("expected a Produce reply, got {other:?}"),
         }
     }
 
@@ -402,7 +402,7 @@ impl Cluster {
     pub(crate) fn fetch(&mut self, node: i32, group: RaftGroupId, offset: i64) -> FetchOutcome {
         match self.answer(node, Request::Fetch(fetch_of(&[(group, offset)], 0))) {
             Reply::Fetch(mut outcomes) => outcomes.remove(0),
-            other => panic!("an answer to Fetch, not {other:?}"),
+            other => panic!("expected a Fetch reply, got {other:?}"),
         }
     }
 
@@ -419,7 +419,7 @@ impl Cluster {
             }
             let found = offsets_in(&outcome.records).into_iter().filter(|offset| *offset >= next);
             all.extend(found);
-            next = all.last().expect("a fetch below the high watermark gives something") + 1;
+            next = all.last().expect("a fetch below the high watermark returns records") + 1;
         }
     }
 }

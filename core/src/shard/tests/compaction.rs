@@ -19,7 +19,8 @@ use crate::shard::JobOwner;
 use crate::shard::message::*;
 use crate::shard::topics::roll_policy;
 
-/// Topic configs that roll a segment for every second with records, and compact as soon as there is one.
+/// Topic configs that roll a new segment every second while records arrive, and compact as soon as a segment
+/// is closed.
 const COMPACTED: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
     ("segment.ms", "900"),
@@ -27,7 +28,8 @@ const COMPACTED: [(&str, &str); 4] = [
     ("delete.retention.ms", "60000"),
 ];
 
-/// Longer than the compaction back-off after it has found nothing to do.
+/// Time to wait for a compaction round. It is longer than the back-off that follows a check which found
+/// nothing to compact.
 const ROUND_MS: u64 = 20_000;
 
 const NONE: [i64; 0] = [];
@@ -73,7 +75,7 @@ fn read(mut fetch: impl FnMut(i64) -> FetchOutcome) -> Vec<Written> {
         match end {
             Some(end) if end > next => next = end,
             _ => {
-                assert_eq!(next, outcome.high_watermark.0, "a reader comes to the end");
+                assert_eq!(next, outcome.high_watermark.0, "the consumer reaches the high watermark");
                 return all;
             }
         }
@@ -95,14 +97,14 @@ impl Cluster {
             let slice = fetch_of(&[(group, offset)], 0);
             match self.answer(node, Request::FetchFrom { slice, rack: "here".into() }) {
                 Reply::Fetch(mut outcomes) => outcomes.remove(0),
-                other => panic!("an answer to Fetch, not {other:?}"),
+                other => panic!("expected a Fetch reply, got {other:?}"),
             }
         })
     }
 }
 
-/// A broker's own config may enable compaction for all topics while an older node is in the cluster. This
-/// holds at startup and at run time.
+/// A broker's own config may enable compaction for all topics while an older node is still in the cluster.
+/// The compacted log format must not be written then, either at startup or at run time.
 #[test]
 fn no_log_is_written_that_an_older_node_cannot_read() {
     let default = ("log.cleanup.policy".to_owned(), "compact".to_owned());
@@ -135,7 +137,7 @@ fn the_newest_record_of_each_key_is_left() {
     let left = all(&mut rig);
     assert_eq!(offsets_of(&left, "once"), [7]);
     assert_eq!(offsets_of(&left, "b"), [39], "{left:?}");
-    assert_eq!(offsets_of(&left, "a"), [40], "the tombstone");
+    assert_eq!(offsets_of(&left, "a"), [40], "only the tombstone remains");
     let mut rig = rig.crash();
     assert_eq!(all(&mut rig), left);
     rig.advance(60_000);
@@ -148,7 +150,7 @@ fn the_newest_record_of_each_key_is_left() {
 }
 
 #[test]
-fn a_record_without_key_is_refused_by_its_index() {
+fn record_without_key_is_rejected_and_its_index_reported() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &COMPACTED);
     let mut builder = BatchBuilder::new();
@@ -160,7 +162,7 @@ fn a_record_without_key_is_refused_by_its_index() {
 
 /// With both policies, retention also deletes whole old segments, even if they hold a key's newest record.
 #[test]
-fn retention_deletes_from_a_compacted_topic_where_it_may() {
+fn retention_applies_to_a_topic_with_both_cleanup_policies() {
     let mut rig = Rig::new();
     let configs =
         [&COMPACTED[1..], &[("cleanup.policy", "compact,delete"), ("retention.ms", "100000")]].concat();
@@ -176,7 +178,7 @@ fn retention_deletes_from_a_compacted_topic_where_it_may() {
     assert_eq!(left.iter().map(|record| record.0).collect::<Vec<_>>(), [6, 7, 8, 9]);
     rig.advance(100_000);
     rig.advance(300_000);
-    assert_eq!(rig.shard.context.partitions[&group].log_start.0, 10, "all of it has expired");
+    assert_eq!(rig.shard.context.partitions[&group].log_start.0, 10, "all records have expired");
 }
 
 /// Changes the cleanup policy of a topic that has records, and then changes it back.
@@ -209,8 +211,8 @@ fn a_topic_may_be_compacted_later() {
     assert!(rig.crash().fatal.is_none());
 }
 
-/// Returns a follower's offsets for a key whose tombstone was written while the follower was down. With the
-/// planted bug, the leader removes the tombstone without waiting for the follower.
+/// Deletes a key while a follower is down, and returns the offsets that the follower has for that key after
+/// it has caught up. With the planted bug, the leader removes the tombstone without waiting for the follower.
 fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
     plant(bug);
     let mut cluster = Cluster::new();
@@ -236,7 +238,7 @@ fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
 #[cfg(debug_assertions)]
 fn removing_a_tombstone_too_early_is_detected() {
     assert_eq!(value_after_a_lost_tombstone(None), [1]);
-    assert_eq!(value_after_a_lost_tombstone(Some(Bug::TombstoneRemovedEarly)), [0], "the key is back");
+    assert_eq!(value_after_a_lost_tombstone(Some(Bug::TombstoneRemovedEarly)), [0], "with the bug, the deleted value reappears");
 }
 
 #[test]
@@ -256,13 +258,13 @@ fn a_replica_that_was_away_does_not_bring_a_key_back() {
     cluster.write(group, &[("other", Some("more"))]);
     cluster.advance(ROUND_MS);
     let left = cluster.contents(leader, group);
-    assert_eq!(offsets_of(&left, "gone"), [2], "one replica does not have the tombstone");
+    assert_eq!(offsets_of(&left, "gone"), [2], "the tombstone is kept because one replica does not have it");
     cluster.restart(away);
     cluster.advance(2 * ROUND_MS);
     assert_eq!(
         offsets_of(&cluster.contents(away, group), "gone"),
         [2],
-        "the value is replaced there as well"
+        "the tombstone replaces the value on the restarted replica too"
     );
     // All replicas have the tombstone now. Let its retention time pass again.
     cluster.advance(60_000);
@@ -302,8 +304,8 @@ fn a_replica_is_filled_from_a_compacted_log() {
     assert_eq!(offsets_of(&cluster.contents(now_leads, group), "all").last(), Some(&60));
 }
 
-/// The topic is deleted while a segment is being replaced or a step is running. Other topics are still
-/// compacted.
+/// The topic is deleted while a segment is being replaced or a compaction step is running. Other topics are
+/// still compacted.
 #[test]
 fn deleted_topic_does_not_block_compaction_of_others() {
     for held_jobs in 1..12 {

@@ -1,4 +1,4 @@
-//! Tests that leaders that were isolated, suspended or quiescent give no stale responses.
+//! Tests that a leader never gives a stale response after being isolated, suspended or quiescent.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -24,7 +24,7 @@ fn latest(group: RaftGroupId) -> Request {
 fn offset(reply: Reply) -> (ErrorCode, i64) {
     match reply {
         Reply::Offsets(answers) => (answers[0].error, answers[0].offset.0),
-        other => panic!("an answer to ListOffsets, not {other:?}"),
+        other => panic!("expected a ListOffsets reply, got {other:?}"),
     }
 }
 
@@ -49,7 +49,8 @@ fn suspended_leader_does_not_answer_from_stale_state() {
         let (error, end) = offset(cluster.answer_to(old, asked));
         assert!(
             error == ErrorCode::NotLeaderOrFollower || end >= acknowledged,
-            "{slept_ms}: {error:?} {end}, but {acknowledged} are acknowledged"
+            "after a pause of {slept_ms} ms, ListOffsets returned {error:?} and end offset {end}, but \
+             {acknowledged} records were acknowledged"
         );
         let answered = |cluster: &Cluster| cluster[old].replies.iter().any(|(call, _)| *call == written);
         cluster.wait_until("acks=1 is answered", answered);
@@ -72,7 +73,7 @@ fn isolated_leader_delays_responses_until_it_steps_down() {
     let written = cluster.ask_produce(old, group, value(), Acks::Leader);
     let (error, _) = offset(cluster.answer_to(old, asked));
     assert_eq!(error, ErrorCode::NotLeaderOrFollower);
-    assert_eq!(cluster.produced(old, written).expect("answered too").error, ErrorCode::NotLeaderOrFollower);
+    assert_eq!(cluster.produced(old, written).expect("the produce request is answered too").error, ErrorCode::NotLeaderOrFollower);
     assert!(cluster[old].shard.clients.is_empty());
 }
 
@@ -89,20 +90,21 @@ fn quiescent_leader_contacts_its_quorum_before_responding() {
     let asked = cluster[leader].ask(latest(group));
     assert!(cluster[leader].take(asked).is_none());
     cluster.settle();
-    assert_eq!(offset(cluster[leader].take(asked).expect("after a round trip")), (ErrorCode::None, 1));
+    assert_eq!(offset(cluster[leader].take(asked).expect("the response needs only a quorum round trip")), (ErrorCode::None, 1));
     assert_eq!(cluster.now.mono_ms, before_ms);
 }
 
-/// Otherwise a consumer that has read further from another leader would reset its position.
+/// A stale leader must not return OFFSET_OUT_OF_RANGE: a consumer that has read higher offsets from the new
+/// leader would reset its position.
 #[test]
 fn leader_contacts_its_quorum_before_reporting_offset_out_of_range() {
     let (mut cluster, group, leader) = Cluster::led();
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
     let before_ms = cluster.now.mono_ms;
-    assert_eq!(cluster.fetch(leader, group, 1).error, ErrorCode::None, "at the end");
+    assert_eq!(cluster.fetch(leader, group, 1).error, ErrorCode::None, "a fetch at the log end offset is in range");
     assert_eq!(cluster.fetch(leader, group, 2).error, ErrorCode::OffsetOutOfRange);
-    assert_eq!(cluster.now.mono_ms, before_ms, "after a round trip");
+    assert_eq!(cluster.now.mono_ms, before_ms, "the response must need only a quorum round trip, not a timer");
     cluster.advance(10_000);
     cluster.isolate(leader);
     assert_eq!(cluster.fetch(leader, group, 2).error, ErrorCode::NotLeaderOrFollower);
@@ -130,7 +132,7 @@ fn replica_without_a_leader_for_long_reports_itself_orphaned() {
     assert!(!says(&mut cluster, 1_000), "an election may be under way");
     assert!(says(&mut cluster, 2_500));
     cluster.heal();
-    cluster.wait_until("it knows the leader", |cluster| {
+    cluster.wait_until("the old leader knows the new leader", |cluster| {
         matches!(cluster[old].shard.context.driver.leadership(group), Some(Leadership::Follower { .. }))
     });
     let produced = cluster.produce(old, group, value(), Acks::All);

@@ -33,7 +33,7 @@ fn topics(rig: &Rig) -> Vec<(String, RaftGroupId)> {
 fn producer_id(rig: &mut Rig) -> i64 {
     match rig.answer(Request::ProducerId) {
         Reply::ProducerId(Ok(id)) => id,
-        other => panic!("a producer id, not {other:?}"),
+        other => panic!("expected a producer id, got {other:?}"),
     }
 }
 
@@ -49,7 +49,7 @@ fn no_producer_id_is_given_twice() {
     }
 }
 
-/// Kafka answers a change with a timeout of 0 as timed out, and changes nothing. Otherwise the timeout
+/// As in Kafka, a change with a timeout of 0 is answered as timed out, and changes nothing. Any other timeout
 /// applies only until the change is started.
 #[test]
 fn change_with_zero_timeout_times_out_and_is_not_applied() {
@@ -58,7 +58,7 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
     let name = || TopicName(StrBytes::from_static_str(TOPIC));
     let more = CreatePartitionsTopic::default().with_name(name()).with_count(3).with_assignments(None);
     let Request::Controller { request: creation, .. } = create("made") else {
-        panic!("a request of an admin")
+        panic!("expected a controller request")
     };
     let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name()]);
     let changes = [
@@ -70,7 +70,7 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
     for change in &changes {
         let request = Box::new(change.clone());
         let Reply::Controller(reply) = rig.answer(Request::Controller { request, timeout_ms: 0 }) else {
-            panic!("an answer of the controller")
+            panic!("expected a controller reply")
         };
         assert!(matches!(*reply, ControllerReply::Refused(ResponseError::RequestTimedOut, _)), "{reply:?}");
         rig.advance(100);
@@ -83,7 +83,7 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
         rig.hold_turns = false;
         rig.write_turn();
         rig.advance(100);
-        let Some(Reply::Controller(reply)) = rig.take(call) else { panic!("it is answered") };
+        let Some(Reply::Controller(reply)) = rig.take(call) else { panic!("expected a controller reply") };
         let code = match *reply {
             ControllerReply::CreateTopics(response) => response.topics[0].error_code,
             ControllerReply::CreatePartitions(response) => response.results[0].error_code,
@@ -95,8 +95,9 @@ fn change_with_zero_timeout_times_out_and_is_not_applied() {
     assert_eq!(topics(&rig).into_iter().map(|(name, _)| name).collect::<Vec<_>>(), ["made"]);
 }
 
-/// The node receives a block through the log, assigns an id from it, and crashes before it records that the
-/// entry is committed. After the restart it applies the block's entry again.
+/// The node receives a block of producer ids through the metadata log, and assigns an id from that block. It
+/// then crashes before it has recorded that the block's entry is committed. After the restart, it applies
+/// that entry again.
 #[test]
 fn producer_id_block_is_not_reused_after_a_restart() {
     let mut cluster = Cluster::new();
@@ -110,14 +111,14 @@ fn producer_id_block_is_not_reused_after_a_restart() {
         if let Some(reply) = cluster[node].take(asked) {
             break reply;
         }
-        assert!(cluster[node].write_turn() || cluster.step(), "it is answered");
+        assert!(cluster[node].write_turn() || cluster.step(), "the request makes progress until it is answered");
     };
     cluster.kill(node, true);
     cluster.restart(node);
     let again = cluster.answer(node, Request::ProducerId);
     match (given, again) {
         (Reply::ProducerId(Ok(given)), Reply::ProducerId(Ok(again))) => assert_ne!(given, again),
-        other => panic!("two producer ids, not {other:?}"),
+        other => panic!("expected two producer ids, got {other:?}"),
     }
 }
 
@@ -157,7 +158,7 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
         while rig.take(request).is_none() {
             rig.step();
             steps += 1;
-            assert!(steps < 1_000, "every topic is made");
+            assert!(steps < 1_000, "every topic is created within 1,000 steps");
             // Every acknowledged topic survives two consecutive power cuts at this point.
             let cut = Arc::new(rig.disk.crash(Survival::SyncedOnly));
             let again = Rig::on(cut, rig.setup.clone(), rig.now).crash();
@@ -168,7 +169,7 @@ fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
         made.push((name.clone(), rig.group(&name, 0)));
     }
     let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log start");
-    assert!(start.index > RaftIndex(8), "images were made on the way: {start:?}");
+    assert!(start.index > RaftIndex(8), "metadata images were written during the test: {start:?}");
 }
 
 #[test]
@@ -180,7 +181,7 @@ fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
     rig.shard.context.propose_trim(RaftGroupId::METADATA, end);
     rig.ask(create("after"));
     rig.settle();
-    // Both entries reach the disk, but the node crashes before it learns that.
+    // Both entries reach the disk, but the node crashes before it sees the write complete.
     let turn = rig.turn.take().expect("a WAL write with both entries");
     write_turn_blocking(&*rig.disk, &turn).expect("written");
     let mut rig = rig.crash();
@@ -194,7 +195,7 @@ fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
 }
 
 /// A node resends a request because it got no response. The controller receives both copies and rejects the
-/// first. By the time of the second, the request could succeed.
+/// first. When the second copy arrives, the metadata has changed so that the request could succeed.
 #[test]
 fn duplicate_of_a_rejected_request_is_rejected_too() {
     let (mut cluster, group, _) = Cluster::led();
@@ -212,15 +213,15 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
     let code = |reply: Reply| match reply {
         Reply::Controller(reply) => match *reply {
             ControllerReply::CreateTopics(made) => made.topics[0].error_code,
-            other => panic!("an answer to CreateTopics, not {other:?}"),
+            other => panic!("expected a CreateTopics response, got {other:?}"),
         },
-        other => panic!("an answer of the controller, not {other:?}"),
+        other => panic!("expected a controller reply, got {other:?}"),
     };
     assert_eq!(code(cluster.answer(asker, create(TOPIC))), ResponseError::TopicAlreadyExists.code());
     let exchanged = sent.borrow().clone();
     let [question @ PeerMessage::Ask { .. }, PeerMessage::Answer { body: answer, .. }] = &exchanged[..]
     else {
-        panic!("a question and its answer, not {exchanged:?}")
+        panic!("expected one request and its response, got {exchanged:?}")
     };
     let name = TopicName(StrBytes::from_static_str(TOPIC));
     let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(1_000);
@@ -235,7 +236,7 @@ fn duplicate_of_a_rejected_request_is_rejected_too() {
     let told = sent.borrow().clone();
     assert!(
         matches!(&told[..], [PeerMessage::Answer { body, .. }] if body == answer),
-        "the same answer, not {told:?}"
+        "expected the same response again, got {told:?}"
     );
     // A new request succeeds.
     assert_eq!(code(cluster.answer(asker, create(TOPIC))), 0);
@@ -269,8 +270,8 @@ fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
     assert_eq!(topics(&cluster[controller]).len(), 1);
 }
 
-/// This matters because coordinators delete the offsets of topics that are still unknown after a successful
-/// catch-up.
+/// A metadata catch-up must succeed only when this node has the metadata, because coordinators then delete
+/// the offsets of all topics that are still unknown.
 #[test]
 fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_responded() {
     let mut cluster = Cluster::new();

@@ -1,4 +1,4 @@
-//! Tests that only a leader just confirmed by its quorum rejects a batch as out of sequence.
+//! Tests that a leader rejects a batch as out of sequence only after its quorum has confirmed its leadership.
 
 use chronik_net::codec::ErrorCode;
 use chronik_raft::leadership::Leadership;
@@ -15,7 +15,7 @@ fn deposed_leader_never_reports_out_of_order_sequence() {
     assert_eq!(cluster.produce(old, group, idempotent(5, 0, 0, 2), Acks::All).error, ErrorCode::None);
     cluster.isolate(old);
     cluster.notice_down(NodeId(old), true);
-    cluster.wait_until("another leads", |cluster| cluster.leader_now(group) != Some(old));
+    cluster.wait_until("another node is the leader", |cluster| cluster.leader_now(group) != Some(old));
     let new = cluster.leader(group);
     assert_eq!(cluster.produce(new, group, idempotent(5, 0, 2, 1), Acks::All).error, ErrorCode::None);
     let believes = cluster[old].shard.context.driver.leadership(group);
@@ -40,7 +40,7 @@ fn leader_reports_out_of_order_sequence_after_quorum_contact() {
         let retried = cluster.ask_produce(leader, group, idempotent(5, 0, 0, 2), Acks::All);
         cluster.settle();
         for call in asked {
-            let outcome = cluster.produced(leader, call).expect("after a round trip or two");
+            let outcome = cluster.produced(leader, call).expect("the batch is answered after at most two quorum round trips");
             assert_eq!(outcome.error, ErrorCode::OutOfOrderSequenceNumber);
         }
         let outcome = cluster.produced(leader, retried).expect("answered");

@@ -14,7 +14,7 @@ fn election(cluster: &Cluster, group: RaftGroupId, to: i32) -> Election {
 fn elect(cluster: &mut Cluster, at: i32, elections: Vec<Election>) -> Vec<Election> {
     match cluster.answer(at, Request::Elect { elections, timeout_ms: 4_000 }) {
         Reply::Elected(left) => left,
-        other => panic!("an answer to Elect, not {other:?}"),
+        other => panic!("expected an Elect reply, got {other:?}"),
     }
 }
 
@@ -29,7 +29,7 @@ fn election_reaches_the_leader_from_any_node() {
         assert_eq!(elect(&mut cluster, asked, vec![wanted]), []);
         assert_eq!(cluster.leader(group), to);
         let here = election(&cluster, group, asked);
-        assert_eq!(elect(&mut cluster, to, vec![here]), [], "asked at the leader itself");
+        assert_eq!(elect(&mut cluster, to, vec![here]), [], "the request also works on the leader's own node");
         assert_eq!(cluster.leader(group), asked);
     }
 }
@@ -50,7 +50,7 @@ fn failed_election_is_reported_at_the_timeout() {
     let wanted = election(&cluster, group, to);
     let call = cluster[leader].ask(Request::Elect { elections: vec![wanted], timeout_ms: 4_000 });
     cluster.advance(5_000);
-    let Reply::Elected(left) = cluster.answer_to(leader, call) else { panic!("an answer to Elect") };
+    let Reply::Elected(left) = cluster.answer_to(leader, call) else { panic!("expected an Elect reply") };
     assert_eq!(left, [wanted]);
     assert_eq!(cluster.leader(group), leader);
 }

@@ -15,10 +15,10 @@ fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId, sequence: i32) -> 
 /// Transfers leadership to a node.
 fn transfer(cluster: &mut Cluster, group: RaftGroupId, to: i32) {
     let leader = cluster.leader(group);
-    cluster.wait_until("it is in sync", |cluster| cluster.in_sync(leader, group).contains(&to));
+    cluster.wait_until("the target is in the ISR", |cluster| cluster.in_sync(leader, group).contains(&to));
     match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(to)) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
-        other => panic!("an answer to TransferLeader, not {other:?}"),
+        other => panic!("expected a TransferLeader reply, got {other:?}"),
     }
 }
 
@@ -31,13 +31,13 @@ fn a_new_leader_knows_what_the_old_one_has_acknowledged() {
     assert_eq!(send(&mut cluster, old, group, 1), (ErrorCode::None, 1));
     cluster.kill(old, true);
     let new = cluster.leader(group);
-    assert_eq!(send(&mut cluster, new, group, 1), (ErrorCode::None, 1), "the first answer again");
+    assert_eq!(send(&mut cluster, new, group, 1), (ErrorCode::None, 1), "the retry gets the original offset");
     assert_eq!(send(&mut cluster, new, group, 2), (ErrorCode::None, 2));
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2]);
 }
 
-/// librdkafka does this when the old leader's rejection of the earlier batch arrives after the later one was
-/// sent to the new leader.
+/// librdkafka sends batches out of order when the old leader's rejection of an earlier batch arrives after a
+/// later batch was sent to the new leader.
 #[test]
 fn batch_that_overtakes_another_after_a_leader_change_gets_a_retriable_error() {
     let mut cluster = Cluster::new();
@@ -94,7 +94,7 @@ fn replicated_in_flight_batch_is_a_duplicate_at_the_new_leader() {
 }
 
 #[test]
-fn what_was_in_flight_and_is_lost_is_forgotten_with_its_offset() {
+fn lost_in_flight_batch_is_not_treated_as_a_duplicate() {
     let mut cluster = Cluster::new();
     let group = cluster.topic(TOPIC, 1, &[]);
     let old = cluster.leader(group);
@@ -106,10 +106,10 @@ fn what_was_in_flight_and_is_lost_is_forgotten_with_its_offset() {
     let new = cluster.leader(group);
     cluster.produce(new, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
     cluster.heal();
-    cluster.wait_until("its uncommitted tail is replaced", |cluster| cluster.high_watermark(old, group) == 3);
+    cluster.wait_until("the old leader's uncommitted entries are replaced", |cluster| cluster.high_watermark(old, group) == 3);
     transfer(&mut cluster, group, old);
-    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "it is new");
-    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "and known from then on");
+    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "the lost batch is appended as a new one");
+    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "a further retry is a duplicate");
     assert_eq!(send(&mut cluster, old, group, 1), (ErrorCode::None, 4));
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2, 3, 4]);
 }
@@ -122,12 +122,12 @@ fn epochs_end_at_the_same_offsets_on_every_leader() {
     for _ in 0..3 {
         let leader = cluster.leader(group);
         cluster.produce(leader, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
-        let term = cluster[leader].shard.context.driver.leadership(group).expect("it leads").term();
+        let term = cluster[leader].shard.context.driver.leadership(group).expect("the leader has the Raft group").term();
         ends.push((term.leader_epoch(), cluster.high_watermark(leader, group)));
         cluster.kill(leader, true);
         cluster.leader(group);
         cluster.restart(leader);
-        cluster.wait_until("it is back", |cluster| {
+        cluster.wait_until("the restarted node has caught up", |cluster| {
             cluster.high_watermark(leader, group) == ends.len() as i64 * 2
         });
     }
@@ -141,7 +141,7 @@ fn epochs_end_at_the_same_offsets_on_every_leader() {
                     (ErrorCode::None, epoch, end)
                 );
             }
-            other => panic!("an answer to OffsetForLeaderEpoch, not {other:?}"),
+            other => panic!("expected an OffsetForLeaderEpoch reply, got {other:?}"),
         }
     }
 }
@@ -157,8 +157,8 @@ fn a_silent_leader_is_replaced_after_the_configured_election_timeout() {
         assert_eq!(send(&mut cluster, leader, group, 0).0, ErrorCode::None);
         cluster.pause(leader);
         cluster.advance(election_timeout_ms * 3 / 4);
-        assert_eq!(cluster.leader_now(group), None, "{election_timeout_ms} ms");
+        assert_eq!(cluster.leader_now(group), None, "a leader was elected before the election timeout of {election_timeout_ms} ms");
         cluster.advance(election_timeout_ms * 4);
-        assert!(cluster.leader_now(group).is_some(), "{election_timeout_ms} ms");
+        assert!(cluster.leader_now(group).is_some(), "no leader was elected with an election timeout of {election_timeout_ms} ms");
     }
 }

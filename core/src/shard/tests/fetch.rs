@@ -1,4 +1,4 @@
-//! Fetch: from memory, from files, across both, and waiting.
+//! Tests of Fetch: reading from memory, from files and from both, and waiting for records.
 
 use chronik_net::codec::ErrorCode;
 use chronik_net::codec::StrBytes;
@@ -15,14 +15,14 @@ use crate::shard::{Event, Job, JobId, ShardLimits};
 fn outcomes(reply: Option<Reply>) -> Vec<FetchOutcome> {
     match reply {
         Some(Reply::Fetch(outcomes)) => outcomes,
-        other => panic!("an answer to Fetch, not {other:?}"),
+        other => panic!("expected a reply to Fetch, got {other:?}"),
     }
 }
 
 fn waiting(rig: &mut Rig, slice: FetchSlice) -> Call {
     let call = rig.ask(Request::Fetch(slice));
     rig.settle();
-    assert!(rig.replies.is_empty(), "it waits");
+    assert!(rig.replies.is_empty(), "the fetch is still waiting");
     call
 }
 
@@ -72,7 +72,7 @@ fn the_first_batch_is_given_however_large_it_is() {
     let slice = FetchSlice { max_bytes: 11_000, ..fetch_of(&[(first, 0), (second, 0)], 0) };
     let outcomes = rig.fetch_slice(slice);
     assert_eq!(offsets_in(&outcomes[0].records), [0, 1]);
-    assert!(outcomes[1].records.is_empty(), "beyond the request's limit");
+    assert!(outcomes[1].records.is_empty(), "the second partition would exceed the request's size limit");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn old_records_come_from_files_and_new_ones_from_memory() {
     rig.fill(group, 30, 10 << 10);
     rig.advance(2_000);
     let first = rig.shard.context.driver.tail(group).expect("a tail").first_offset();
-    assert!(first > KafkaOffset(10), "most has left memory: {first:?}");
+    assert!(first > KafkaOffset(10), "most records have been evicted from memory: the tail starts at {first:?}");
     rig.fill(group, 2, 10 << 10);
     assert_eq!(rig.read_all(group, 0), (0..32).collect::<Vec<_>>());
     let slice = FetchSlice { min_bytes: 1, ..fetch_of(&[(group, first.0 - 1), (group, 31)], 0) };
@@ -118,7 +118,7 @@ fn abort(rig: &mut Rig, group: RaftGroupId, offset: i64) {
     let mut record = BatchBuilder::new().producer(7, 0, 0).transactional();
     record.push(0, None, Some(b"aborted"));
     let marker = Marker { commits: false, coordinator_epoch: 0 }.batch(7, 0, 0);
-    let partition = rig.shard.context.partitions.get_mut(&group).expect("it is there");
+    let partition = rig.shard.context.partitions.get_mut(&group).expect("the partition exists");
     for (number, batch) in (0..).zip([record.build().expect("a batch"), marker]) {
         let info = peek(&batch).expect("a header");
         let info = BatchInfo { base_offset: KafkaOffset(offset + number), ..info };
@@ -210,11 +210,11 @@ fn another_shard_may_end_the_wait() {
     assert_eq!(outcomes(rig.take(call))[0].error, ErrorCode::None);
     rig.ask(Request::FetchNow { fetch: call });
     rig.settle();
-    assert!(rig.replies.is_empty(), "once is enough");
+    assert!(rig.replies.is_empty(), "a repeated FetchNow produces no second reply");
 }
 
 #[test]
-fn a_fetch_ends_with_its_topic() {
+fn waiting_fetch_completes_when_its_topic_is_deleted() {
     for held in [false, true] {
         let limits = ShardLimits { tail_bytes_max: 64 << 10, ..Setup::default().limits };
         let mut rig = Rig::with(Setup { limits, ..Setup::default() });
@@ -266,7 +266,7 @@ fn a_segment_dropped_while_it_is_read_is_out_of_range() {
 
 // --- min_bytes
 
-/// A fetch of one partition that wants `min_bytes` of at most `max_bytes`.
+/// Builds a fetch of one partition with these `min_bytes` and `max_bytes`.
 fn wanting(group: RaftGroupId, offset: i64, min_bytes: u32, max_bytes: u32) -> FetchSlice {
     let mut slice = FetchSlice { min_bytes, ..fetch_of(&[(group, offset)], 5_000) };
     slice.items[0].max_bytes = max_bytes;
@@ -289,7 +289,7 @@ fn min_bytes_counts_available_bytes_not_the_response_size() {
         let there = 20 * u32::try_from(outcome.bytes()).unwrap();
         // One file read may also return less than the client's minimum.
         let outcome = rig.fetch_slice(wanting(group, 0, there, 8 << 20)).remove(0);
-        assert!(outcome.bytes() > 900_000, "in files: {is_in_files}: {}", outcome.bytes());
+        assert!(outcome.bytes() > 900_000, "in files: {is_in_files}, but only {} bytes were returned", outcome.bytes());
         // The count is exact across the boundary between files and memory.
         let call = waiting(&mut rig, wanting(group, 0, there + 1, 8 << 20));
         rig.fill(group, 1, 1);
@@ -307,7 +307,7 @@ fn partition_counts_towards_min_bytes_only_up_to_its_max_bytes() {
     slice.items.push(FetchItem { group: second, ..slice.items[0] });
     let call = waiting(&mut rig, slice);
     rig.fill(second, 1, 300);
-    assert!(rig.take(call).is_none(), "1500 and some 400 bytes");
+    assert!(rig.take(call).is_none(), "1500 bytes plus about 400 bytes are below min_bytes");
     rig.fill(second, 1, 100);
     let found = outcomes(rig.take(call));
     assert_eq!((offsets_in(&found[0].records), offsets_in(&found[1].records)), (vec![0], vec![0, 1]));

@@ -33,16 +33,16 @@ fn fetch_from(cluster: &mut Cluster, node: i32, item: FetchItem, rack: &str) -> 
     let slice = FetchSlice { items: vec![item], ..fetch_of(&[], 0) };
     match cluster.answer(node, Request::FetchFrom { slice, rack: Arc::from(rack) }) {
         Reply::Fetch(mut outcomes) => outcomes.remove(0),
-        other => panic!("an answer to Fetch, not {other:?}"),
+        other => panic!("expected a reply to Fetch, got {other:?}"),
     }
 }
 
 fn epoch(cluster: &Cluster, node: i32, group: RaftGroupId) -> LeaderEpoch {
-    cluster[node].shard.context.driver.leadership(group).expect("it is there").term().leader_epoch()
+    cluster[node].shard.context.driver.leadership(group).expect("the Raft group exists").term().leader_epoch()
 }
 
 #[test]
-fn a_consumer_is_sent_to_a_replica_in_sync_in_its_rack_and_reads_there() {
+fn consumer_is_redirected_to_an_in_sync_replica_in_its_rack() {
     let mut cluster = rack_aware();
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
@@ -54,8 +54,8 @@ fn a_consumer_is_sent_to_a_replica_in_sync_in_its_rack_and_reads_there() {
     let sent = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(near));
     assert_eq!((sent.error, sent.preferred, sent.bytes()), (ErrorCode::None, Some(NodeId(near)), 0));
     assert_eq!(cluster.now.mono_ms, before_ms);
-    cluster.wait_until("it hears of the commit", |cluster| cluster.high_watermark(near, group) == 1);
-    assert!(cluster.now.mono_ms - before_ms <= 100, "soon: {} ms", cluster.now.mono_ms - before_ms);
+    cluster.wait_until("the follower learns of the commit", |cluster| cluster.high_watermark(near, group) == 1);
+    assert!(cluster.now.mono_ms - before_ms <= 100, "the follower learned of the commit only after {} ms", cluster.now.mono_ms - before_ms);
     let read = fetch_from(&mut cluster, near, fetch_item(group, 0), rack_of(near));
     assert_eq!((read.error, offsets_in(&read.records)), (ErrorCode::None, vec![0]));
     for rack in [rack_of(leader), "elsewhere"] {
@@ -64,7 +64,7 @@ fn a_consumer_is_sent_to_a_replica_in_sync_in_its_rack_and_reads_there() {
     }
     cluster.kill(near, true);
     let gone = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(near));
-    assert_eq!(gone.preferred, None, "it is not in sync any more");
+    assert_eq!(gone.preferred, None, "a replica that left the ISR is not preferred");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_fetch_that_waits_at_a_follower_is_woken_by_the_commit() {
     cluster.produce(leader, group, value(), Acks::All);
     match cluster.answer_to(near, call) {
         Reply::Fetch(outcomes) => assert_eq!(offsets_in(&outcomes[0].records), [0]),
-        other => panic!("an answer to Fetch, not {other:?}"),
+        other => panic!("expected a reply to Fetch, got {other:?}"),
     }
 }
 
@@ -137,7 +137,7 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     let near = cluster.others(leader)[0];
     cluster[leader].hold_turns = true;
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.wait_until("it is committed", |cluster| cluster.high_watermark(near, group) == 1);
+    cluster.wait_until("the follower has committed the record", |cluster| cluster.high_watermark(near, group) == 1);
     assert_eq!(
         cluster.high_watermark(leader, group),
         0,
@@ -150,5 +150,5 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     assert_eq!((goes_on.error, goes_on.bytes()), (ErrorCode::None, 0));
     cluster[leader].hold_turns = false;
     cluster[leader].write_turn();
-    cluster.wait_until("it has caught up", |cluster| cluster.high_watermark(leader, group) == 1);
+    cluster.wait_until("the node has caught up", |cluster| cluster.high_watermark(leader, group) == 1);
 }

@@ -34,11 +34,11 @@ fn formed() -> Cluster {
 /// Creates a topic through this node and returns the error code.
 fn create_through(cluster: &mut Cluster, node: i32, name: &str, replicas: i16) -> i16 {
     let Reply::Controller(reply) = cluster.answer(node, creation_of(name, 3, replicas, &[])) else {
-        panic!("an answer of the controller")
+        panic!("expected a controller reply")
     };
     match *reply {
         ControllerReply::CreateTopics(made) => made.topics[0].error_code,
-        other => panic!("an answer to CreateTopics, not {other:?}"),
+        other => panic!("expected a reply to CreateTopics, got {other:?}"),
     }
 }
 
@@ -62,12 +62,12 @@ fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
         assert_eq!(create_through(&mut cluster, node, &name, 3), 0);
         // The topic is immediately visible on the node that it was created through.
         assert!(cluster[node].shard.context.snapshot.topic(&name).is_some());
-        assert_eq!(create_through(&mut cluster, node, &name, 3), 36, "it exists by now");
+        assert_eq!(create_through(&mut cluster, node, &name, 3), 36, "a second creation fails with TOPIC_ALREADY_EXISTS");
         cluster.advance(50);
         let named = leaders(&cluster, node, &name);
         assert!(named.iter().all(Option::is_some));
         for other in cluster.names() {
-            assert_eq!(leaders(&cluster, other, &name), named, "as node {other} says");
+            assert_eq!(leaders(&cluster, other, &name), named, "node {other} reports the same leaders");
         }
     }
     assert_eq!(create_through(&mut cluster, 2, "too-many", 4), 38, "INVALID_REPLICATION_FACTOR");
@@ -110,10 +110,10 @@ fn change_is_resent_to_the_next_controller_and_applied_once() {
     cluster.lose = None;
     cluster.kill(old, true);
     let Reply::Controller(reply) = cluster.answer_to(asker, call) else {
-        panic!("an answer of the controller")
+        panic!("expected a controller reply")
     };
     let ControllerReply::CreateTopics(made) = *reply else {
-        panic!("an answer to CreateTopics, not {reply:?}")
+        panic!("expected a reply to CreateTopics, got {reply:?}")
     };
     assert_eq!(made.topics[0].error_code, 0, "the retry must not fail with TOPIC_ALREADY_EXISTS: {made:?}");
     // Without a majority nothing is committed, and the request fails at its timeout.
@@ -139,7 +139,7 @@ fn a_power_cut_at_any_moment_of_forming_leaves_a_cluster_that_forms() {
             cluster.advance(50);
             cluster.restart(node);
             cluster.wait_until("the cluster forms", is_whole);
-            assert_eq!(create_through(&mut cluster, node, TOPIC, 3), 0, "cut after {steps} steps");
+            assert_eq!(create_through(&mut cluster, node, TOPIC, 3), 0, "power cut after {steps} steps");
         }
     }
 }
@@ -157,17 +157,18 @@ fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
     cluster.kill(victim, true);
     cluster.advance(200);
     cluster.restart_wiped(victim);
-    cluster.wait_until("it is a member again", is_whole);
-    assert!(peer(&cluster) > before, "never under an id that was used");
+    cluster.wait_until("the wiped node is a member again", is_whole);
+    assert!(peer(&cluster) > before, "the wiped node gets a new peer id");
     assert!(cluster[victim].shard.context.snapshot.topic(TOPIC).is_some());
     assert_eq!(create_through(&mut cluster, victim, "after", 3), 0);
     for group in [0, 1, 2].map(|number| cluster[victim].group(TOPIC, number)) {
         let own = cluster[victim].shard.context.driver.state(group).map(|state| state.peer);
-        assert!(own > before, "its replicas are new ones: {own:?}");
+        assert!(own > before, "the wiped node's replicas get new peer ids: {own:?}");
     }
 }
 
-/// The leader restarts during the refill, and then finds two replicas of the wiped node among the members.
+/// The leader restarts while the wiped node is catching up. It then finds two replicas on that node among the
+/// members: the old one and its replacement.
 #[test]
 fn wiped_node_is_refilled_despite_a_leader_restart() {
     let mut cluster = formed();
@@ -196,15 +197,16 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
     cluster.advance(100);
     let told = cluster[leader].shard.context.replicas_on(NodeId(victim));
     let told = told.iter().filter(|(of, _)| *of == group).count();
-    assert_eq!(told, 2, "node events reach both of its replicas");
+    assert_eq!(told, 2, "the leader knows both replicas on the wiped node");
     cluster.lose = None;
-    cluster.wait_until("all partitions are whole", |cluster| {
-        let views = cluster[1].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions.clone();
+    cluster.wait_until("all partitions have three replicas and no reassignment", |cluster| {
+        let views = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
         views.iter().all(|view| view.replicas.len() == 3 && !view.is_reassigning())
     });
 }
 
-/// Unassigned replicas that send messages are remembered up to a limit, and then evicted for new ones.
+/// A replica remembers senders that are not in the replica assignment, up to a limit. At the limit they are
+/// evicted to make space for a new sender.
 #[test]
 fn former_members_do_not_crowd_out_a_new_one() {
     let mut cluster = formed();
@@ -223,7 +225,7 @@ fn former_members_do_not_crowd_out_a_new_one() {
         assert!(members.len() <= 32, "{}", members.len());
     }
     let placed =
-        cluster[leader].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions[0].clone();
+        cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0].clone();
     let members = &cluster[leader].shard.context.partitions[&group].members;
     assert!(placed.replicas.iter().all(|replica| members.contains(replica)), "{members:?}");
 }
@@ -233,9 +235,9 @@ fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
     let mut cluster = formed();
     let request = ControllerRequest::AutoCreate(vec!["__consumer_offsets".to_owned()]);
     let request = Request::Controller { request: Box::new(request), timeout_ms: 5_000 };
-    let Reply::Controller(reply) = cluster.answer(3, request) else { panic!("an answer of the controller") };
+    let Reply::Controller(reply) = cluster.answer(3, request) else { panic!("expected a controller reply") };
     assert!(matches!(&*reply, ControllerReply::AutoCreate(failed) if failed.is_empty()), "{reply:?}");
-    let topic = cluster[3].shard.context.snapshot.topic("__consumer_offsets").cloned().expect("it is there");
+    let topic = cluster[3].shard.context.snapshot.topic("__consumer_offsets").cloned().expect("the topic exists");
     assert!(topic.partitions.iter().all(|partition| partition.replicas.len() == 3));
 }
 
@@ -256,14 +258,14 @@ fn shrink_off(cluster: &mut Cluster, drained: i32) {
     let topic = ReassignableTopic::default().with_name(name).with_partitions((0..50).map(row).collect());
     let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
     let ControllerReply::Reassign(_) = cluster.admin(ControllerRequest::Reassign(request)) else {
-        panic!("an answer to AlterPartitionReassignments")
+        panic!("expected a reply to AlterPartitionReassignments")
     };
 }
 
 /// Returns whether, according to node `says`, the internal topic has no current or planned replica on node
 /// `drained`.
 fn is_shrunk_off(cluster: &Cluster, drained: i32, says: i32) -> bool {
-    let views = &cluster[says].shard.context.snapshot.topic(OFFSETS).expect("it is there").partitions;
+    let views = &cluster[says].shard.context.snapshot.topic(OFFSETS).expect("the topic exists").partitions;
     views.iter().all(|view| {
         view.replicas.len() == 2 && view.replicas.iter().all(|replica| replica.node != NodeId(drained))
     })
@@ -278,9 +280,9 @@ fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
     let staying = cluster.leader(RaftGroupId::METADATA);
     let drained = cluster.others(staying)[1];
     shrink_off(&mut cluster, drained);
-    cluster.wait_until("nothing is left there", |cluster| is_shrunk_off(cluster, drained, staying));
+    cluster.wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
     cluster.advance(2_000);
-    assert!(is_shrunk_off(&cluster, drained, staying), "and nothing comes back");
+    assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
 }
 
 /// The next controller does not undo the drain either, although it knows of it only from the metadata log.
@@ -292,14 +294,14 @@ fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
     let controller = cluster.leader(RaftGroupId::METADATA);
     let (staying, drained) = (cluster.others(controller)[0], cluster.others(controller)[1]);
     shrink_off(&mut cluster, drained);
-    assert!(!is_shrunk_off(&cluster, drained, controller), "it has only begun");
+    assert!(!is_shrunk_off(&cluster, drained, controller), "the drain is still in progress");
     cluster.kill(controller, true);
     let next = cluster.leader(RaftGroupId::METADATA);
     assert_ne!(next, controller);
     cluster.restart(controller);
-    cluster.wait_until("nothing is left there", |cluster| is_shrunk_off(cluster, drained, staying));
+    cluster.wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
     cluster.advance(3_000);
-    assert!(is_shrunk_off(&cluster, drained, staying), "and nothing comes back");
+    assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
     assert!(cluster.names().iter().all(|node| {
         *cluster[*node].shard.context.snapshot.draining == [NodeId(drained)].into_iter().collect()
     }));
@@ -311,7 +313,7 @@ fn remove(cluster: &mut Cluster, node: i32) {
     let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
     match cluster.admin(ControllerRequest::UnregisterBroker(request)) {
         ControllerReply::UnregisterBroker(response) => assert_eq!(response.error_code, 0, "{response:?}"),
-        other => panic!("an answer to UnregisterBroker, not {other:?}"),
+        other => panic!("expected a reply to UnregisterBroker, got {other:?}"),
     }
 }
 
@@ -348,7 +350,7 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
         cluster.restart(removed);
         cluster.advance(1_000);
         if was_down {
-            assert_eq!(obstacle(&cluster, removed), "", "nobody has told it");
+            assert_eq!(obstacle(&cluster, removed), "", "the node does not know of its removal yet");
             cluster[removed].handle(crate::shard::Event::Expelled { by: NodeId(other) });
             cluster.advance(1_000);
         }
@@ -369,13 +371,14 @@ fn removed_node_reports_its_removal_and_cannot_rejoin() {
         cluster.kill(removed, true);
         cluster.advance(8_000);
         cluster.restart_wiped(removed);
-        cluster.wait_until("it has joined again", is_whole);
+        cluster.wait_until("the wiped node has joined again", is_whole);
         assert_eq!(obstacle(&cluster, removed), "");
     }
 }
 
-/// The new replica on that node would discard every message for the old one. And if both were voters, losing
-/// one more node would cost the quorum.
+/// A replica that was lost with its disk must get no messages, because the new replica on that node would
+/// discard them all. It must be removed first, because if both replicas were voters, losing one more node
+/// would cost the quorum.
 #[test]
 fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     use std::cell::Cell;
@@ -404,7 +407,7 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
         to == NodeId(victim) && messages.iter().any(|(of, message)| *of == group && message.to != old.0)
     }));
     cluster.restart_wiped(victim);
-    cluster.wait_until("its replacement is assigned", |cluster| {
+    cluster.wait_until("the replacement replica is assigned", |cluster| {
         cluster[leader].shard.context.partitions[&group].members.len() == 4
     });
     let voters = |cluster: &Cluster| {
@@ -414,18 +417,18 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
         voters(&cluster).contains(&old.0),
         "the old replica is a voter until a membership change removes it"
     );
-    cluster.wait_until("it is gone", |cluster| !voters(cluster).contains(&old.0));
+    cluster.wait_until("the old replica is removed", |cluster| !voters(cluster).contains(&old.0));
     for _ in 0..10 {
         let records = records_of(&[b"value"], WALL_MS);
         let outcome = cluster.produce(leader, group, records, Acks::All);
         assert_eq!(outcome.error, chronik_net::codec::ErrorCode::None);
         cluster.advance(200);
     }
-    assert_eq!(voters(&cluster).len(), 2, "its successor has no vote yet");
+    assert_eq!(voters(&cluster).len(), 2, "the replacement is not a voter yet");
     assert_eq!(sent.get(), 0, "no messages are sent to the lost replica");
     cluster.lose = None;
-    cluster.wait_until("it is whole", |cluster| {
-        let view = &cluster[leader].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions[0];
+    cluster.wait_until("the partition has three replicas and no reassignment", |cluster| {
+        let view = &cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0];
         view.replicas.len() == 3 && !view.is_reassigning()
     });
 }

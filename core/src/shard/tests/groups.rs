@@ -61,9 +61,9 @@ fn commit_code(reply: Option<Reply>) -> i16 {
     match reply {
         Some(Reply::Group(response)) => match *response {
             GroupResponse::OffsetCommit(response) => response.topics[0].partitions[0].error_code,
-            other => panic!("an answer to OffsetCommit, not {other:?}"),
+            other => panic!("expected a reply to OffsetCommit, got {other:?}"),
         },
-        other => panic!("an answer of a group, not {other:?}"),
+        other => panic!("expected a group coordinator reply, got {other:?}"),
     }
 }
 
@@ -78,9 +78,9 @@ fn committed(rig: &mut Rig, partition: RaftGroupId, group: &str) -> i64 {
                 assert_eq!(response.error_code, 0);
                 response.topics[0].partitions[0].committed_offset
             }
-            other => panic!("an answer to OffsetFetch, not {other:?}"),
+            other => panic!("expected a reply to OffsetFetch, got {other:?}"),
         },
-        other => panic!("an answer of a group, not {other:?}"),
+        other => panic!("expected a group coordinator reply, got {other:?}"),
     }
 }
 
@@ -90,9 +90,9 @@ fn offset_commit_is_written_in_the_step_that_receives_it() {
     rig.hold_turns = true;
     let call = rig.ask(commit(partition, "g", 7));
     rig.step();
-    assert!(rig.turn.is_some(), "it must not wait for another event");
+    assert!(rig.turn.is_some(), "the WAL write starts without waiting for another event");
     rig.settle();
-    assert!(rig.take(call).is_none(), "answered when it is durable, not before");
+    assert!(rig.take(call).is_none(), "the commit is not answered before it is durable");
     rig.hold_turns = false;
     rig.write_turn();
     rig.settle();
@@ -135,12 +135,12 @@ fn the_offsets_partition_is_kept_short_and_complete() {
         }
     }
     let log = &rig.shard.context.partitions[&partition];
-    assert!(log.log_start > KafkaOffset(1_000), "the log start follows: {:?}", log.log_start);
+    assert!(log.log_start > KafkaOffset(1_000), "the log start offset has advanced: {:?}", log.log_start);
     assert!(log.high_watermark.0 - log.log_start.0 < 500);
 }
 
 #[test]
-fn a_member_joins_and_its_group_is_there_after_a_start() {
+fn member_joins_a_group_and_becomes_its_leader() {
     let (mut rig, partition) = rig(setup());
     let protocol = JoinGroupRequestProtocol::default().with_name(text("range"));
     let body = JoinGroupRequest::default()
@@ -152,7 +152,7 @@ fn a_member_joins_and_its_group_is_there_after_a_start() {
     let call = rig.ask(request(partition, 3, RequestKind::JoinGroup(body)));
     rig.advance(100);
     let Some(Reply::Group(response)) = rig.take(call) else { panic!("answered") };
-    let GroupResponse::JoinGroup(joined) = *response else { panic!("an answer to JoinGroup") };
+    let GroupResponse::JoinGroup(joined) = *response else { panic!("expected a reply to JoinGroup") };
     assert_eq!((joined.error_code, joined.generation_id), (0, 1));
     assert_eq!(joined.leader, joined.member_id);
 }
@@ -184,20 +184,20 @@ fn shutdown_rejects_waiting_members_and_finishes_commits() {
     rig.settle();
     assert_eq!(commit_code(rig.take(commit)), 0);
     let Some(Reply::Group(response)) = rig.take(join) else { panic!("answered") };
-    let GroupResponse::JoinGroup(refused) = *response else { panic!("an answer to JoinGroup") };
+    let GroupResponse::JoinGroup(refused) = *response else { panic!("expected a reply to JoinGroup") };
     assert_eq!(refused.error_code, ErrorCode::NotCoordinator.code());
     assert!(rig.shard.has_stopped());
 }
 
 #[test]
-fn groups_end_with_their_partition_and_without_a_leak() {
+fn removing_a_coordinator_rejects_its_requests_and_leaks_nothing() {
     let (mut rig, partition) = rig(setup());
     rig.hold_turns = true;
     let call = rig.ask(commit(partition, "g", 7));
     rig.settle();
     rig.shard.remove_coordinator(partition);
     rig.settle();
-    assert_ne!(commit_code(rig.take(call)), 0, "refused, not forgotten");
+    assert_ne!(commit_code(rig.take(call)), 0, "the pending commit gets an error");
     rig.hold_turns = false;
     rig.write_turn();
     rig.settle();
@@ -218,7 +218,7 @@ fn commits_leave_the_wal_enough_space_to_recycle_segments() {
             call
         })
         .collect();
-    assert!(rig.replies.len() < calls.len(), "some wait");
+    assert!(rig.replies.len() < calls.len(), "some commits wait for WAL space");
     rig.advance(1_000);
     for call in calls {
         assert_eq!(commit_code(rig.take(call)), 0);
@@ -248,7 +248,7 @@ pub(super) fn cluster() -> (Cluster, RaftGroupId) {
 fn of_group(reply: Reply) -> GroupResponse {
     match reply {
         Reply::Group(response) => *response,
-        other => panic!("an answer of a group, not {other:?}"),
+        other => panic!("expected a group coordinator reply, got {other:?}"),
     }
 }
 
@@ -262,7 +262,7 @@ fn join_and_sync(cluster: &mut Cluster, node: i32, partition: RaftGroupId) -> St
         .with_protocol_type(text("consumer"))
         .with_protocols(vec![protocol]);
     let reply = cluster.answer(node, request(partition, 3, RequestKind::JoinGroup(body)));
-    let GroupResponse::JoinGroup(joined) = of_group(reply) else { panic!("an answer to JoinGroup") };
+    let GroupResponse::JoinGroup(joined) = of_group(reply) else { panic!("expected a reply to JoinGroup") };
     assert_eq!((joined.error_code, joined.generation_id), (0, 1));
     let member = joined.member_id;
     let assignment = SyncGroupRequestAssignment::default()
@@ -274,7 +274,7 @@ fn join_and_sync(cluster: &mut Cluster, node: i32, partition: RaftGroupId) -> St
         .with_member_id(member.clone())
         .with_assignments(vec![assignment]);
     let reply = cluster.answer(node, request(partition, 3, RequestKind::SyncGroup(body)));
-    let GroupResponse::SyncGroup(synced) = of_group(reply) else { panic!("an answer to SyncGroup") };
+    let GroupResponse::SyncGroup(synced) = of_group(reply) else { panic!("expected a reply to SyncGroup") };
     assert_eq!((synced.error_code, &synced.assignment[..]), (0, &b"everything"[..]));
     member
 }
@@ -286,7 +286,7 @@ fn heartbeat(cluster: &mut Cluster, node: i32, partition: RaftGroupId, member: &
         .with_member_id(member.clone());
     match of_group(cluster.answer(node, request(partition, 3, RequestKind::Heartbeat(body)))) {
         GroupResponse::Heartbeat(response) => response.error_code,
-        other => panic!("an answer to Heartbeat, not {other:?}"),
+        other => panic!("expected a reply to Heartbeat, got {other:?}"),
     }
 }
 
@@ -300,7 +300,7 @@ fn committed_at(cluster: &mut Cluster, node: i32, partition: RaftGroupId) -> (i1
             let row = response.topics.first().map_or(-1, |topic| topic.partitions[0].committed_offset);
             (response.error_code, row)
         }
-        other => panic!("an answer to OffsetFetch, not {other:?}"),
+        other => panic!("expected a reply to OffsetFetch, got {other:?}"),
     }
 }
 
@@ -322,12 +322,12 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
     );
     assert_eq!(commit_code(Some(cluster.answer(second, commit(partition, "h", 6)))), 0);
     cluster.restart(first);
-    cluster.wait_until("it follows", |cluster| {
+    cluster.wait_until("the restarted node has caught up", |cluster| {
         cluster.high_watermark(first, partition) == cluster.high_watermark(second, partition)
     });
     assert_eq!(heartbeat(&mut cluster, first, partition, &member), 16, "NOT_COORDINATOR");
-    // And back again, by a transfer this time.
-    cluster.wait_until("it is in sync", |cluster| cluster.in_sync(second, partition).contains(&first));
+    // Move the coordinator back, this time by a leadership transfer.
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(second, partition).contains(&first));
     let to = Some(chronik_wal::types::NodeId(first));
     let moved = cluster.answer(second, Request::TransferLeader { group: partition, to });
     assert!(matches!(moved, Reply::Transferred(Ok(()))));
@@ -350,7 +350,7 @@ fn pending_requests_of_an_isolated_coordinator_get_not_coordinator() {
     assert_eq!(commit_code(Some(cluster.answer(new, commit(partition, "h", 3)))), 0);
     assert_eq!(committed_at(&mut cluster, old, partition).0, 16);
     cluster.heal();
-    cluster.wait_until("it follows", |cluster| {
+    cluster.wait_until("the old coordinator has caught up", |cluster| {
         cluster.high_watermark(old, partition) == cluster.high_watermark(new, partition)
     });
     assert_eq!(cluster[old].shard.coordinators.waiting_count(), 0);
@@ -364,14 +364,14 @@ fn delete(cluster: &mut Cluster, topic: &str) {
     let request = DeleteTopicsRequest::default().with_topics(vec![state]).with_timeout_ms(10_000);
     match cluster.admin(ControllerRequest::DeleteTopics(request, 6)) {
         ControllerReply::DeleteTopics(response) => assert_eq!(response.responses[0].error_code, 0),
-        other => panic!("an answer to DeleteTopics, not {other:?}"),
+        other => panic!("expected a reply to DeleteTopics, got {other:?}"),
     }
 }
 
 /// Transfers a Raft group's leadership to a node.
 pub(super) fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32) {
     let from = cluster.leader(partition);
-    cluster.wait_until("it is in sync", |cluster| cluster.in_sync(from, partition).contains(&to));
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(from, partition).contains(&to));
     if from != to {
         let to = Some(chronik_wal::types::NodeId(to));
         let moved = cluster.answer(from, Request::TransferLeader { group: partition, to });
@@ -457,7 +457,7 @@ fn commit_for_a_topic_created_through_another_node_is_accepted() {
     body.topics[0].partitions[0].partition_index = 2;
     let call = cluster[behind].ask(Request::Group { partition, request });
     cluster.advance(100);
-    assert!(cluster[behind].take(call).is_none(), "it cannot tell yet");
+    assert!(cluster[behind].take(call).is_none(), "the commit waits for newer metadata");
     cluster.lose = None;
     let reply = cluster.answer_to(behind, call);
     assert_eq!(commit_code(Some(reply)), 0);
@@ -480,7 +480,7 @@ fn coordinator_with_outdated_metadata_keeps_the_offsets_of_a_new_topic() {
         let id = |node: i32| cluster[node].shard.context.snapshot.topic(TOPIC).map(|view| view.id);
         id(behind) == id(controller)
     };
-    cluster.wait_until("it has heard of the topic", knows);
+    cluster.wait_until("the lagging node knows the new topic", knows);
     cluster.advance(1_000);
     assert_eq!(committed_at(&mut cluster, behind, partition), (0, 7));
 }

@@ -16,7 +16,7 @@ fn value() -> BytesMut {
 fn transfer(cluster: &mut Cluster, at: i32, group: RaftGroupId, to: Option<i32>) -> Result<(), ErrorCode> {
     match cluster.answer(at, Request::TransferLeader { group, to: to.map(NodeId) }) {
         Reply::Transferred(result) => result,
-        other => panic!("an answer to TransferLeader, not {other:?}"),
+        other => panic!("expected a reply to TransferLeader, got {other:?}"),
     }
 }
 
@@ -37,7 +37,7 @@ fn shutdown_transfers_all_leaderships_and_redirects_clients() {
         .collect();
     cluster[stopping].handle(Event::Stop);
     let mut produced = 0;
-    cluster.wait_until("it stops", |cluster| cluster[stopping].shard.has_stopped());
+    cluster.wait_until("the node has stopped", |cluster| cluster[stopping].shard.has_stopped());
     for (group, call) in calls {
         let outcome = cluster.produced(stopping, call).expect("answered");
         produced += i32::from(outcome.error == ErrorCode::None);
@@ -45,13 +45,13 @@ fn shutdown_transfers_all_leaderships_and_redirects_clients() {
             assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
             assert!(
                 outcome.leader.is_some_and(|leader| leader.node.0 != stopping),
-                "{group:?} is led by another"
+                "the leader hint for {group:?} names another node"
             );
         }
     }
-    assert!(produced > 0, "batches for partitions that it led when the shutdown began are written");
+    assert!(produced > 0, "batches are written for partitions that the node led when the shutdown began");
     for group in groups.into_iter().chain([RaftGroupId::METADATA]) {
-        let leader = cluster.leader_now(group).expect("somebody leads at once");
+        let leader = cluster.leader_now(group).expect("a new leader exists immediately");
         assert_ne!(leader, stopping);
     }
     let late = cluster.produce(stopping, group, value(), Acks::All);
@@ -70,7 +70,7 @@ fn shutdown_completes_without_a_successor() {
         cluster.kill(other, true);
     }
     cluster[leader].handle(Event::Stop);
-    cluster.wait_until("it stops", |cluster| cluster[leader].shard.has_stopped());
+    cluster.wait_until("the node has stopped", |cluster| cluster[leader].shard.has_stopped());
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_leadership_is_transferred_on_request() {
     );
 }
 
-/// Kills and restarts a node. Returns the seconds until it leads all these groups again.
+/// Kills and restarts a node. Returns the seconds until that node leads all these Raft groups again.
 fn seconds_until_it_leads_again(cluster: &mut Cluster, node: i32, groups: &[RaftGroupId]) -> u64 {
     cluster.kill(node, true);
     groups.iter().for_each(|group| assert_ne!(cluster.leader(*group), node));
@@ -128,7 +128,7 @@ fn a_node_that_keeps_failing_waits_longer_each_time_until_it_has_been_stable() {
 }
 
 #[test]
-fn an_interval_that_is_set_is_honoured() {
+fn configured_imbalance_check_interval_is_honoured() {
     let every = ("leader.imbalance.check.interval.seconds".to_owned(), "40".to_owned());
     let mut cluster = Cluster::with(&Setup { configs: ConfigMap::from([every]), ..Setup::default() });
     let group = cluster.topic(TOPIC, 1, &[]);
@@ -140,7 +140,7 @@ fn an_interval_that_is_set_is_honoured() {
 fn leadership_does_not_return_to_a_replica_that_lags_within_the_isr() {
     let (mut cluster, group, first) = Cluster::led();
     let other = cluster.others(first)[0];
-    transfer(&mut cluster, first, group, Some(other)).expect("it is transferred");
+    transfer(&mut cluster, first, group, Some(other)).expect("the transfer succeeds");
     cluster.lose = Some(Box::new(move |_, to, message| {
         to.0 == first && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
     }));
@@ -164,7 +164,7 @@ fn leaders_stay_where_they_are_when_balance_is_off() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let leader = cluster.leader(group);
     let other = cluster.others(leader).into_iter().find(|other| *other != preferred(&cluster, group));
-    transfer(&mut cluster, leader, group, other).expect("it is transferred");
+    transfer(&mut cluster, leader, group, other).expect("the transfer succeeds");
     cluster.advance(15_000);
     assert_eq!(Some(cluster.leader(group)), other);
 }

@@ -27,11 +27,11 @@ fn held_proposals_are_rejected_with_the_new_leader_after_the_transfer() {
     let (mut cluster, group, leader, other) = handing_over();
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
     cluster.advance(20);
-    assert!(cluster.produced(leader, call).is_none(), "it waits");
+    assert!(cluster.produced(leader, call).is_none(), "the batch is held during the transfer");
     cluster.resume(other);
     cluster.settle();
     assert_eq!(cluster.leader(group), other);
-    let outcome = cluster.produced(leader, call).expect("it is told at once");
+    let outcome = cluster.produced(leader, call).expect("the producer is answered as soon as the transfer completes");
     assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
     assert_eq!(outcome.leader.map(|hint| hint.node.0), Some(other));
     assert_eq!(cluster.produce(other, group, value(), Acks::All).base_offset.0, 0);
@@ -43,7 +43,7 @@ fn held_proposals_resume_in_order_when_the_transfer_fails() {
     let calls: Vec<Call> = (0..3).map(|_| cluster.ask_produce(leader, group, value(), Acks::All)).collect();
     cluster.advance(20);
     cluster.advance(700);
-    assert_eq!(cluster.leader(group), leader, "the transfer was given up");
+    assert_eq!(cluster.leader(group), leader, "the transfer was aborted");
     for (offset, call) in (0..).zip(calls) {
         let outcome = cluster.produced(leader, call).expect("answered");
         assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, offset));
@@ -57,7 +57,7 @@ fn held_proposal_that_timed_out_is_never_written() {
     let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, value())], Acks::All) };
     let call = cluster[leader].ask(Request::Produce(slice));
     cluster.advance(150);
-    let outcome = cluster.produced(leader, call).expect("its time is up");
+    let outcome = cluster.produced(leader, call).expect("the request has timed out");
     assert_eq!(outcome.error, ErrorCode::RequestTimedOut);
     cluster.advance(700);
     assert_eq!(cluster.high_watermark(leader, group), 0);

@@ -43,9 +43,9 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
             break;
         }
     }
-    assert!(awake_max < TOPICS / 2, "{awake_max} ticked at a time");
-    let Reply::Controller(reply) = cluster.answer_to(controller, call) else { panic!("an answer") };
-    let ControllerReply::CreateTopics(response) = *reply else { panic!("an answer to CreateTopics") };
+    assert!(awake_max < TOPICS / 2, "{awake_max} Raft groups were active at once");
+    let Reply::Controller(reply) = cluster.answer_to(controller, call) else { panic!("expected a controller reply") };
+    let ControllerReply::CreateTopics(response) = *reply else { panic!("expected a reply to CreateTopics") };
     assert!(response.topics.iter().all(|topic| topic.error_code == 0));
     cluster.wait_until(
         "all partitions are created, have a leader and are quiescent on every node",
@@ -87,13 +87,13 @@ fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
         creation.topics[0].replication_factor = -1;
         creation.topics[0].assignments = vec![assignment];
     }
-    let Reply::Controller(reply) = cluster.answer(controller, request) else { panic!("an answer") };
-    let ControllerReply::CreateTopics(made) = *reply else { panic!("an answer to CreateTopics") };
+    let Reply::Controller(reply) = cluster.answer(controller, request) else { panic!("expected a controller reply") };
+    let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
     assert_eq!(made.topics[0].error_code, 0, "{made:?}");
     let waited_ms = cluster.now.mono_ms - begun_ms;
-    assert!((1_000..2_000).contains(&waited_ms), "it waited for {waited_ms} ms of simulated time");
+    assert!((1_000..2_000).contains(&waited_ms), "the response took {waited_ms} ms of simulated time");
     let group = cluster[controller].group(TOPIC, 0);
-    assert_eq!(cluster.leader_now(group), None, "it has no quorum");
+    assert_eq!(cluster.leader_now(group), None, "the partition has no quorum");
     cluster.restart(others[1]);
     cluster.leader(group);
 }

@@ -34,14 +34,14 @@ fn reassign_partition(cluster: &mut Cluster, number: i32, nodes: &[i32]) {
         .with_partitions(vec![partition]);
     let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
     let ControllerReply::Reassign(response) = cluster.admin(ControllerRequest::Reassign(request)) else {
-        panic!("an answer to AlterPartitionReassignments")
+        panic!("expected a reply to AlterPartitionReassignments")
     };
     assert_eq!(response.responses[0].partitions[0].error_code, 0, "{response:?}");
 }
 
 /// The topic's partition 0, as node 1 knows it.
 pub(super) fn view(cluster: &Cluster) -> PartitionView {
-    cluster[1].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions[0].clone()
+    cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0].clone()
 }
 
 /// The nodes that hold a replica.
@@ -65,7 +65,7 @@ fn reach(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) -> usize {
         }
         cluster.advance(10);
     }
-    panic!("{nodes:?} is never reached");
+    panic!("the reassignment to {nodes:?} never completes");
 }
 
 #[test]
@@ -85,8 +85,9 @@ fn a_partition_grows_from_one_node_to_three() {
     assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
 }
 
-/// Kafka rejects acks=all from the start of such a reassignment until the new replicas have caught up. Here
-/// each new replica counts only once it has.
+/// When replicas are added to a partition that has fewer than `min.insync.replicas`, Kafka rejects acks=all
+/// until the new replicas have caught up. Here a new replica raises the required ISR size only once it has
+/// caught up.
 #[test]
 fn required_isr_size_grows_with_the_replicas_and_no_write_is_rejected() {
     let mut cluster = Cluster::new();
@@ -104,12 +105,12 @@ fn required_isr_size_grows_with_the_replicas_and_no_write_is_rejected() {
     let gone = cluster.others(leader)[0];
     cluster.kill(gone, true);
     let outcome = cluster.produce(leader, group, value(10), Acks::All);
-    assert_eq!(outcome.error, ErrorCode::NotEnoughReplicas, "three are wanted now that there are three");
+    assert_eq!(outcome.error, ErrorCode::NotEnoughReplicas, "with three replicas, all three must be in sync");
 }
 
 /// Returns whether all partitions of the topic have these replicas, according to node 1.
 fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
-    let views = &cluster[1].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions;
+    let views = &cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
     let mut nodes: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
     nodes.sort_unstable();
     views.iter().all(|view| {
@@ -119,7 +120,8 @@ fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
     })
 }
 
-/// There are more partitions than may catch up at a time, each gains two replicas, and nothing is produced.
+/// The test has more partitions than may catch up concurrently. Each gains two replicas, and nothing is
+/// produced.
 #[test]
 fn many_quiescent_partitions_grow_from_one_node_to_three() {
     let mut cluster = Cluster::new();
@@ -128,7 +130,7 @@ fn many_quiescent_partitions_grow_from_one_node_to_three() {
     for number in 0..24 {
         reassign_partition(&mut cluster, number, &[1, 2, 3]);
     }
-    cluster.wait_until("all have grown", |cluster| all_are_on(cluster, &[1, 2, 3]));
+    cluster.wait_until("all partitions have three replicas", |cluster| all_are_on(cluster, &[1, 2, 3]));
 }
 
 /// New replicas on a node that is down do not delay new replicas on other nodes.
@@ -142,14 +144,14 @@ fn node_that_is_down_delays_only_its_own_new_replicas() {
     cluster.kill(victim, true);
     cluster.advance(1_000);
     let snapshot = cluster[controller].shard.context.snapshot.clone();
-    let views = snapshot.topic(TOPIC).expect("it is there").partitions.clone();
+    let views = snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
     let alive = (0..).zip(&views).filter(|(_, view)| view.replicas[0].node != NodeId(victim));
     let alive: Vec<i32> = alive.map(|(number, _)| number).collect();
-    assert!(alive.len() > 8, "more than are filled at a time: {alive:?}");
+    assert!(alive.len() > 8, "more partitions than may catch up concurrently: {alive:?}");
     for number in &alive {
         reassign_partition(&mut cluster, *number, &[victim, controller, other]);
     }
-    cluster.wait_until("the live ones have all", |cluster| {
+    cluster.wait_until("the running nodes have all their new replicas", |cluster| {
         alive.iter().all(|number| {
             let group = views[*number as usize].group;
             let Some(leader) = cluster.leader_now(group) else { return false };
@@ -158,8 +160,8 @@ fn node_that_is_down_delays_only_its_own_new_replicas() {
         })
     });
     cluster.restart(victim);
-    cluster.wait_until("the one that was down has all", |cluster| {
-        let views = &cluster[controller].shard.context.snapshot.topic(TOPIC).expect("it is there").partitions;
+    cluster.wait_until("the restarted node has all its new replicas", |cluster| {
+        let views = &cluster[controller].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
         alive.iter().all(|number| {
             let view = &views[*number as usize];
             view.replicas.len() == 3 && !view.is_reassigning()
@@ -178,10 +180,10 @@ fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
     let others = cluster.others(old);
     reassign(&mut cluster, &others);
     let more = reach(&mut cluster, group, &others);
-    cluster.wait_until("it has let go", |cluster| holders(cluster, group) == others);
+    cluster.wait_until("the old node has removed its replica", |cluster| holders(cluster, group) == others);
     assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
     let leader = cluster.leader(group);
-    let voters = cluster[leader].shard.context.driver.configuration(group).expect("it is there").voters.len();
+    let voters = cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists").voters.len();
     assert_eq!(voters, 2);
     cluster.kill(old, true);
     assert_eq!(cluster.produce(leader, group, value(10), Acks::All).error, ErrorCode::None);
@@ -201,7 +203,7 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
         reassign(&mut cluster, &stays);
         cluster.advance(wait_ms);
         reassign(&mut cluster, &all);
-        cluster.wait_until("all vote", |cluster| {
+        cluster.wait_until("all three replicas are voters", |cluster| {
             let configuration = cluster[leader].shard.context.driver.configuration(group);
             let all_vote = configuration.is_some_and(|members| members.get_voters().len() == 3);
             all_vote
@@ -209,13 +211,14 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
                 && all_are_on(cluster, &all)
         });
         cluster.advance(3_000);
-        let configuration = cluster[leader].shard.context.driver.configuration(group).expect("it is there");
-        assert_eq!(configuration.get_voters().len(), 3, "{wait_ms} ms: {configuration:?}");
+        let configuration = cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists");
+        assert_eq!(configuration.get_voters().len(), 3, "cancelled after {wait_ms} ms: {configuration:?}");
     }
 }
 
-/// While the cancelled replica is still being added, the Raft configuration already matches the target. The
-/// replica must be removed once it has joined.
+/// The addition of a replica is cancelled while its membership change is still uncommitted. The Raft
+/// configuration then matches the target for a while, but the replica must still be removed once it has
+/// joined.
 #[test]
 fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
     let mut cluster = Cluster::new();
@@ -238,13 +241,13 @@ fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
     cluster.wait_until("the replica is being added", is_changing);
     reassign(&mut cluster, &stay);
     cluster.advance(400);
-    assert!(is_changing(&cluster) && cluster.leader(group) == leader, "it is still on its way");
+    assert!(is_changing(&cluster) && cluster.leader(group) == leader, "the membership change is still pending");
     cluster.lose = None;
-    cluster.wait_until("the placement is complete", |cluster| {
+    cluster.wait_until("the reassignment is complete", |cluster| {
         !views(cluster).is_reassigning() && !is_changing(cluster)
     });
     cluster.advance(3_000);
-    let members = cluster[leader].shard.context.driver.configuration(group).expect("it is there");
+    let members = cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists");
     assert_eq!((members.get_voters().len(), members.get_learners()), (2, &[][..]), "{members:?}");
 }
 
@@ -265,24 +268,24 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
     let deleted = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
     assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(15))));
     cluster.advance(1_000);
-    let start = cluster[leader].shard.context.driver.log_start(group).expect("it is there");
-    assert!(start.index.0 > 0, "the log begins later");
+    let start = cluster[leader].shard.context.driver.log_start(group).expect("the Raft group exists");
+    assert!(start.index.0 > 0, "the Raft log start has moved");
     let target = [leader, leader % 3 + 1];
     reassign(&mut cluster, &target);
     let more = reach(&mut cluster, group, &target) as i64;
-    cluster.wait_until("it is filled", |cluster| cluster.high_watermark(target[1], group) == 30 + more);
-    cluster.wait_until("it is in sync", |cluster| cluster.in_sync(leader, group).len() == 2);
+    cluster.wait_until("the new replica has caught up", |cluster| cluster.high_watermark(target[1], group) == 30 + more);
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
     match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(target[1])) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
-        other => panic!("an answer to TransferLeader, not {other:?}"),
+        other => panic!("expected a reply to TransferLeader, got {other:?}"),
     }
     assert_eq!(cluster.leader(group), target[1]);
     assert_eq!(cluster.read_all(group, 15), (15..30 + more).collect::<Vec<_>>());
     assert_eq!(cluster[target[1]].shard.context.partitions[&group].log_start, KafkaOffset(15));
 }
 
-/// Without the configuration index of its initial members, the joining replica would replace them with older
-/// configurations while it replays the log.
+/// A joining replica must know the configuration index of its initial members. Otherwise it would replace
+/// them with older configurations while it replays the log.
 #[test]
 fn joining_replica_does_not_reapply_old_configurations() {
     let mut cluster = Cluster::new();
@@ -298,19 +301,19 @@ fn joining_replica_does_not_reapply_old_configurations() {
         let driver = &cluster[node].shard.context.driver;
         driver.state(group).map(|state| (state.configuration_index, driver.log_start(group)))
     };
-    let Some((told, log_start)) = state_of(&cluster, second) else { panic!("it leads") };
+    let Some((told, log_start)) = state_of(&cluster, second) else { panic!("the leader has the Raft group") };
     assert!(told.0 >= 5, "several configuration changes have been applied: {told}");
     assert_eq!(log_start.map(|start| start.index.0), Some(0), "no snapshot will be sent");
     reassign(&mut cluster, &[second, third]);
-    cluster.wait_until("it begins", |cluster| state_of(cluster, third).is_some());
+    cluster.wait_until("the new replica is created", |cluster| state_of(cluster, third).is_some());
     let voters = |cluster: &Cluster, node: i32| {
-        let members = cluster[node].shard.context.driver.configuration(group).expect("it is there");
+        let members = cluster[node].shard.context.driver.configuration(group).expect("the Raft group exists");
         members.get_voters().iter().copied().collect::<std::collections::BTreeSet<u64>>()
     };
     let mut power_cut = false;
     for _ in 0..400 {
         if let Some((index, _)) = state_of(&cluster, third) {
-            assert!(index >= told, "as of {index}, and was told {told}");
+            assert!(index >= told, "the configuration index {index} is below the initial {told}");
             if !power_cut && index > told {
                 power_cut = true;
                 cluster.kill(third, true);
@@ -323,13 +326,13 @@ fn joining_replica_does_not_reapply_old_configurations() {
     assert!(power_cut);
     assert_eq!(voters(&cluster, third), voters(&cluster, second));
     assert_eq!(voters(&cluster, third).len(), 2);
-    cluster.wait_until("it is in sync", |cluster| cluster.in_sync(second, group).len() == 2);
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(second, group).len() == 2);
     assert_eq!(cluster.read_all(group, 0).len(), acknowledged);
 }
 
-/// When the snapshot was taken, the leader's log ended later than this replica's log does until the entries
-/// arrive. A power cut at any step in between must not lose the producers whose batches are all below the log
-/// start.
+/// After a Raft snapshot is installed, the replica's log is shorter than the leader's was when it took the
+/// snapshot, until the missing entries arrive. A power cut at any step of that period must not lose the
+/// producers whose batches are all below the log start.
 #[test]
 fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is_installed() {
     for steps in 0..8 {
@@ -355,10 +358,10 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
         let start = |cluster: &Cluster, node: i32| {
             cluster[node].shard.context.driver.log_start(group).map_or(0, |start| start.index.0)
         };
-        assert!(start(&cluster, leader) > 0, "the log begins later");
+        assert!(start(&cluster, leader) > 0, "the Raft log start has moved");
         let target = [leader, leader % 3 + 1];
         let joiner = target[1];
-        // The snapshot arrives, and nothing after it.
+        // Deliver the snapshot, but drop all entries that follow it.
         let mut is_sent = false;
         cluster.lose = Some(Box::new(move |_, to, message| {
             let PeerMessage::Raft { group: of, message } = message else { return false };
@@ -377,7 +380,7 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
                 cluster.advance(5);
             }
         }
-        assert!(start(&cluster, joiner) > 0, "the snapshot is there");
+        assert!(start(&cluster, joiner) > 0, "the snapshot is installed");
         for _ in 0..steps {
             cluster.step();
         }
@@ -386,10 +389,10 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
         cluster.advance(100);
         cluster.restart(joiner);
         reach(&mut cluster, group, &target);
-        cluster.wait_until("it is in sync", |cluster| cluster.in_sync(leader, group).len() == 2);
+        cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
         match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(joiner)) }) {
             Reply::Transferred(result) => assert_eq!(result, Ok(())),
-            other => panic!("an answer to TransferLeader, not {other:?}"),
+            other => panic!("expected a reply to TransferLeader, got {other:?}"),
         }
         assert_eq!(cluster.leader(group), joiner);
         assert_eq!(old(&mut cluster, joiner), (ErrorCode::None, 0), "after {steps} steps");
@@ -405,7 +408,7 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     let (mut cluster, group, leader) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
     let damaged =
-        cluster.others(leader).into_iter().find(|node| *node != controller).expect("it leads nothing");
+        cluster.others(leader).into_iter().find(|node| *node != controller).expect("a node that leads neither Raft group");
     for number in 0..10 {
         let text = format!("the value of number {number}");
         let sent = cluster.produce(leader, group, records_of(&[text.as_bytes()], WALL_MS), Acks::All);
@@ -414,12 +417,12 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     }
     let peer_of =
         |cluster: &Cluster| cluster[damaged].shard.context.driver.state(group).map(|state| state.peer);
-    let old = peer_of(&cluster).expect("it has a replica");
+    let old = peer_of(&cluster).expect("the node has a replica");
     cluster.kill(damaged, true);
     let path = slot_path(&shard_directory(std::path::Path::new("/chronik"), ShardId(0)), 0);
     let contents = cluster[damaged].disk.contents(&path).expect("the first segment");
     let needle = b"the value of number 3";
-    let at = contents.windows(needle.len()).position(|window| window == needle).expect("it is there");
+    let at = contents.windows(needle.len()).position(|window| window == needle).expect("the value is in the WAL segment");
     cluster[damaged].disk.flip_bit(&path, at as u64, 1);
     // Block its requests for a new peer id for now.
     cluster.lose = Some(Box::new(move |from, _, message| {
@@ -429,14 +432,14 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     let is_damaged = |cluster: &Cluster| cluster[damaged].shard.context.damaged.contains_key(&group);
     assert!(is_damaged(&cluster) && peer_of(&cluster).is_none());
     reassign(&mut cluster, &[leader, damaged]);
-    cluster.wait_until("it hears of the placement", |cluster| {
+    cluster.wait_until("the node learns of the reassignment", |cluster| {
         let snapshot = &cluster[damaged].shard.context.snapshot;
         snapshot.topic(TOPIC).is_some_and(|topic| topic.partitions[0].is_reassigning())
     });
     cluster.advance(500);
-    assert!(is_damaged(&cluster) && peer_of(&cluster).is_none(), "{:?} under its old id", peer_of(&cluster));
+    assert!(is_damaged(&cluster) && peer_of(&cluster).is_none(), "the corrupt replica restarted under its old id {:?}", peer_of(&cluster));
     cluster.lose = None;
-    cluster.wait_until("it has another id", |cluster| peer_of(cluster).is_some());
+    cluster.wait_until("the replica has a new peer id", |cluster| peer_of(cluster).is_some());
     assert_ne!(peer_of(&cluster), Some(old));
-    cluster.wait_until("it has all", |cluster| cluster.high_watermark(damaged, group) == 10);
+    cluster.wait_until("the new replica has caught up", |cluster| cluster.high_watermark(damaged, group) == 10);
 }

@@ -23,7 +23,7 @@ fn tail_bytes(cluster: &Cluster, node: i32) -> usize {
     cluster[node].shard.context.driver.tail_bytes()
 }
 
-/// Three nodes with little memory, a partition that `slow` follows, and one that it leads.
+/// Three nodes with little memory, and two partitions: the node `slow` follows one and leads the other.
 struct Slow {
     cluster: Cluster,
     slow: i32,
@@ -69,7 +69,7 @@ impl Slow {
         self.cluster[self.slow].shard.context.driver.counters().appends_cut
     }
 
-    /// How many messages with entries the leader sends to `slow` in this time.
+    /// Advances time by `ms`, and returns how many messages with entries the leader sent to `slow`.
     fn appends_in(&mut self, ms: u64) -> usize {
         let (count, slow) = (Rc::new(Cell::new(0)), NodeId(self.slow));
         let counted = count.clone();
@@ -92,7 +92,7 @@ impl Slow {
     fn catches_up(&mut self, records: i64) {
         let Self { slow, followed, .. } = *self;
         self.cluster
-            .wait_until("it has caught up", |cluster| cluster.high_watermark(slow, followed) == records);
+            .wait_until("the node has caught up", |cluster| cluster.high_watermark(slow, followed) == records);
         assert!(!self.cluster[slow].shard.context.driver.is_short());
         assert_eq!(self.cluster.produce(self.leader, followed, value(), Acks::All).error, ErrorCode::None);
         transfer(&mut self.cluster, self.leader, followed, slow);
@@ -107,7 +107,7 @@ fn a_follower_whose_files_lag_keeps_within_its_memory() {
     test.cluster[slow].prepare_wal();
     test.cluster[slow].hold_jobs = true;
     test.produce(40);
-    assert!(tail_bytes(&test.cluster, slow) > BUDGET / 2, "it accepts as much as fits");
+    assert!(tail_bytes(&test.cluster, slow) > BUDGET / 2, "the follower accepts as much as fits");
     assert!(test.refused() > 0);
     assert!(test.cluster.high_watermark(slow, test.followed) < 40);
     // The leader neither sends entries that would be rejected nor reads them from its files.
@@ -136,7 +136,7 @@ fn follower_with_a_stalled_wal_keeps_within_its_memory() {
 /// The third node is down. Each of the other two has filled its memory with entries of the partition it
 /// leads, and needs the other node to commit them.
 #[test]
-fn nodes_that_are_full_of_what_they_lead_still_follow_each_other() {
+fn leaders_with_full_memory_still_replicate_from_each_other() {
     let mut test = slow();
     let Slow { slow, leader, followed, led, .. } = test;
     let third = 6 - slow - leader;
@@ -156,7 +156,7 @@ fn nodes_that_are_full_of_what_they_lead_still_follow_each_other() {
     }
     test.cluster.heal();
     for (node, call) in calls {
-        test.cluster.wait_until("it is acknowledged", |cluster| {
+        test.cluster.wait_until("the batch is acknowledged", |cluster| {
             cluster[node].replies.iter().any(|(asked, _)| *asked == call)
         });
         let outcome = test.cluster.produced(node, call).expect("there is an answer");

@@ -37,7 +37,7 @@ fn special_timestamps() {
 }
 
 #[test]
-fn by_time_in_memory_and_in_files() {
+fn lookup_by_timestamp_works_in_memory_and_in_files() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     at_times(&mut rig, group, &[100, 300, 200]);
@@ -52,12 +52,12 @@ fn by_time_in_memory_and_in_files() {
         assert_eq!(rig.files(TOPIC, 0, ".log").len(), 1);
     }
     at_times(&mut rig, group, &[400]);
-    assert_eq!(by_time(&mut rig, group, 301), 3, "the newest is in memory");
+    assert_eq!(by_time(&mut rig, group, 301), 3, "the newest record is found in memory");
     assert_eq!(rig.list_offset(group, -3).offset.0, 3);
 }
 
 #[test]
-fn by_time_looks_past_records_below_the_log_start() {
+fn lookup_by_timestamp_skips_records_below_the_log_start() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[]);
     at_times(&mut rig, group, &[5_000, 1_000]);
@@ -68,7 +68,7 @@ fn by_time_looks_past_records_below_the_log_start() {
     let batch = records_of(&[b"a", b"b", b"c"], WALL_MS + 9_000);
     assert_eq!(rig.produce(group, batch).base_offset.0, 3);
     rig.delete_records(group, 5).expect("deleted");
-    assert_eq!(by_time(&mut rig, group, 0), 5, "also within a batch");
+    assert_eq!(by_time(&mut rig, group, 0), 5, "deleted records within a batch are skipped too");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn epochs_end_where_the_next_one_began() {
     let new = rig.list_offset(group, -1).epoch;
     let query = |epoch| EpochQuery { group, current_epoch: LeaderEpoch::UNKNOWN, epoch };
     let Reply::EpochEnds(ends) = rig.answer(Request::EpochEnd(vec![query(old), query(new)])) else {
-        panic!("an answer to EpochEnd")
+        panic!("expected a reply to EpochEnd")
     };
     let ends: Vec<_> = ends.iter().map(|end| (end.epoch, end.end_offset.0)).collect();
     assert_eq!(ends, [(old, 2), (new, 5)]);
@@ -97,9 +97,9 @@ fn deleted_records_stay_deleted() {
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 3);
     assert_eq!(rig.delete_records(group, 26), Err(ErrorCode::OffsetOutOfRange));
     assert_eq!(rig.delete_records(group, 15), Ok(KafkaOffset(15)));
-    assert_eq!(rig.delete_records(group, 3), Ok(KafkaOffset(15)), "never back");
+    assert_eq!(rig.delete_records(group, 3), Ok(KafkaOffset(15)), "the log start offset never moves back");
     rig.advance(3_000);
-    assert_eq!(rig.files(TOPIC, 0, ".log").len(), 2, "the first segment is wholly below");
+    assert_eq!(rig.files(TOPIC, 0, ".log").len(), 2, "the first segment is entirely below the log start");
     let mut rig = rig.crash();
     assert_eq!(rig.list_offset(group, -2).offset.0, 15);
     assert_eq!(rig.read_all(group, 15), (15..25).collect::<Vec<_>>());
@@ -118,7 +118,7 @@ fn delete_records_with_zero_timeout_succeeds() {
     rig.hold_turns = true;
     let call = rig.ask(delete(group));
     rig.advance(2_000);
-    assert!(rig.take(call).is_none(), "not before its disk has it, however slow that is");
+    assert!(rig.take(call).is_none(), "the request waits for the local disk, despite its timeout");
     rig.hold_turns = false;
     rig.write_turn();
     rig.settle();
@@ -131,8 +131,8 @@ fn delete_records_with_zero_timeout_succeeds() {
     cluster.isolate(leader);
     let items = vec![DeleteItem { group, before: KafkaOffset(2) }];
     let reply = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 0 });
-    let Reply::Deleted(done) = reply else { panic!("an answer to DeleteRecords, not {reply:?}") };
-    assert!(done[0].is_err(), "nobody else has it");
+    let Reply::Deleted(done) = reply else { panic!("expected a reply to DeleteRecords, got {reply:?}") };
+    assert!(done[0].is_err(), "an isolated leader cannot commit the deletion");
 }
 
 /// Checks that all segments are deleted, including the active one, and that the end offset is kept.
@@ -185,7 +185,7 @@ fn a_crash_anywhere_in_a_deletion_damages_nothing() {
         let mut rig = Rig::on(disk, base.setup.clone(), rig.now);
         assert!(rig.shard.context.damaged.is_empty(), "{case}: {:?}", rig.shard.context.damaged);
         let start = rig.list_offset(group, -2).offset.0;
-        assert!(start == 25 || (start == 0 && !answered), "{case}: {start}");
+        assert!(start == 25 || (start == 0 && !answered), "{case}: log start offset {start}");
         assert_eq!(rig.read_all(group, start).len() as i64, 25 - start, "{case}");
         assert_eq!(rig.list_offset(group, -1).offset.0, 25, "{case}");
     }

@@ -26,8 +26,8 @@ fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
     made
 }
 
-/// Builds batches with the wrong maximum timestamps that kafkajs (the last record's) and old versions of
-/// sarama (none) send.
+/// Builds two batches with a wrong maximum timestamp in the header. kafkajs sends the last record's
+/// timestamp, and old versions of sarama send none.
 fn wrongly_headed(codec: Compression) -> [BytesMut; 2] {
     let times = [WALL_MS, WALL_MS - HOUR_MS];
     [batch_of(codec, &times, WALL_MS - HOUR_MS), batch_of(codec, &times, -1)]
@@ -41,7 +41,7 @@ fn known(group: RaftGroupId, records: BytesMut) -> Request {
 fn outcome(reply: Option<Reply>) -> ProduceOutcome {
     match reply {
         Some(Reply::Produce(mut outcomes)) => outcomes.remove(0),
-        other => panic!("an answer to Produce, not {other:?}"),
+        other => panic!("expected a reply to Produce, got {other:?}"),
     }
 }
 
@@ -54,7 +54,7 @@ fn the_greatest_timestamp_is_that_of_the_records() {
             let outcome = rig.produce(group, records);
             assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 2 * offset), "{codec:?}");
             let stored = rig.fetch(group, 2 * offset).records;
-            batch::check_crc(&stored[0]).expect("the CRC is that of the new header");
+            batch::check_crc(&stored[0]).expect("the CRC matches the corrected header");
             assert_eq!(batch::peek(&stored[0]).expect("a header").max_timestamp, WALL_MS, "{codec:?}");
         }
         for in_files in [false, true] {
@@ -107,7 +107,7 @@ fn times_out_of_bounds_are_refused_record_by_record() {
             let indexes: Vec<i32> = refused.record_errors.iter().map(|error| error.0).collect();
             assert_eq!(indexes, [1], "{codec:?}");
         }
-        assert_eq!(rig.list_offset(group, -1).offset.0, 0, "nothing of that is stored");
+        assert_eq!(rig.list_offset(group, -1).offset.0, 0, "no rejected batch is stored");
     }
 }
 
@@ -137,8 +137,8 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
     let elsewhere = rig.ask(known(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
     rig.settle();
     assert!(rig.take(first).is_none() && rig.take(second).is_none());
-    assert_eq!(outcome(rig.take(elsewhere)).error, ErrorCode::None, "a known header needs no helper thread");
-    assert!(rig.shard.context.memory.opening_bytes > 0, "its bytes count");
+    assert_eq!(outcome(rig.take(elsewhere)).error, ErrorCode::None, "a trusted header needs no helper thread");
+    assert!(rig.shard.context.memory.opening_bytes > 0, "queued batches count against the memory budget");
     rig.hold_jobs = false;
     rig.settle();
     assert_eq!(outcome(rig.take(first)).base_offset.0, 0);

@@ -1,6 +1,8 @@
-//! A WAL that is retained after corruption releases no segment and fills up. Only a metadata change (a new
-//! replica or a topic deletion) ends that, and it must be written to this same WAL. These tests cover a
-//! follower, the active controller and a single node.
+//! Tests of a full WAL on a follower, on the active controller and on a single node.
+//!
+//! While a partition is corrupt, WAL segments are kept instead of recycled, so the WAL fills up. Only a
+//! metadata change (a new replica or a topic deletion) resolves this, and that change must be written to the
+//! same full WAL.
 
 use bytes::BytesMut;
 use chronik_net::codec::ErrorCode;
@@ -12,7 +14,8 @@ use crate::shard::message::*;
 use crate::shard::open::Damaged;
 
 const WAL_MAX: u64 = 5 << 20;
-/// Larger batches would be written directly to their files.
+/// Size of a record value, small enough that its batch goes through the WAL instead of being written
+/// directly.
 const VALUE: usize = 30 << 10;
 /// Enough batches for three times the WAL's size limit.
 const BATCHES: i64 = 520;
@@ -46,7 +49,7 @@ fn assert_full(rig: &Rig) {
 }
 
 #[test]
-fn a_full_node_takes_metadata_and_no_more_records_whoever_is_controller() {
+fn node_with_a_full_wal_accepts_metadata_but_no_records() {
     let (full, leader) = (1, 2);
     for controller in [leader, full] {
         let mut cluster = Cluster::with(&setup());
@@ -73,12 +76,12 @@ fn a_full_node_takes_metadata_and_no_more_records_whoever_is_controller() {
         assert!(taken < BATCHES && cluster.high_watermark(full, group) == taken, "{taken}");
 
         cluster[full].shard.context.damaged.clear();
-        cluster.wait_until("it has caught up", |cluster| cluster.high_watermark(full, group) == BATCHES);
+        cluster.wait_until("the node has caught up", |cluster| cluster.high_watermark(full, group) == BATCHES);
     }
 }
 
 #[test]
-fn a_full_node_alone_still_deletes_topics() {
+fn single_node_with_a_full_wal_still_deletes_topics() {
     let mut rig = Rig::with(setup());
     rig.topic(TOPIC, 1, &[]);
     let group = rig.topic("busy", 1, &[]);

@@ -21,7 +21,7 @@ fn small_memory() -> Setup {
 fn outcomes(reply: Option<Reply>) -> Vec<ProduceOutcome> {
     match reply {
         Some(Reply::Produce(outcomes)) => outcomes,
-        other => panic!("an answer to Produce, not {other:?}"),
+        other => panic!("expected a reply to Produce, got {other:?}"),
     }
 }
 
@@ -37,9 +37,9 @@ fn nothing_is_acknowledged_before_its_wal_write_is_durable() {
         rig.hold_turns = true;
         let call = rig.ask(Request::Produce(slice(vec![(group, records_of(&[b"a", b"b"], WALL_MS))], acks)));
         rig.settle();
-        assert!(rig.turn.is_some(), "the batch is on its way to the disk");
-        assert!(rig.take(call).is_none(), "{acks:?} is not answered before the disk has it");
-        assert_eq!(rig.fetch(group, 0).high_watermark.0, 0, "nor is it readable");
+        assert!(rig.turn.is_some(), "the batch's WAL write is in flight");
+        assert!(rig.take(call).is_none(), "{acks:?} is not answered before the batch is on disk");
+        assert_eq!(rig.fetch(group, 0).high_watermark.0, 0, "the batch is not readable before it is on disk");
         rig.hold_turns = false;
         rig.write_turn();
         rig.settle();
@@ -60,13 +60,13 @@ fn a_batch_sent_again_is_stored_once() {
         (outcome.error, outcome.base_offset.0)
     };
     assert_eq!(send(&mut rig, 0, 0, 2), (ErrorCode::None, 0));
-    assert_eq!(send(&mut rig, 0, 0, 2), (ErrorCode::None, 0), "the first answer again");
+    assert_eq!(send(&mut rig, 0, 0, 2), (ErrorCode::None, 0), "the retry gets the original offset");
     assert_eq!(send(&mut rig, 0, 9, 1).0, ErrorCode::OutOfOrderSequenceNumber);
     assert_eq!(send(&mut rig, 0, 2, 1), (ErrorCode::None, 2));
     assert_eq!(send(&mut rig, 1, 0, 1), (ErrorCode::None, 3));
     assert_eq!(send(&mut rig, 0, 3, 1).0, ErrorCode::InvalidProducerEpoch);
     let mut rig = rig.crash();
-    assert_eq!(send(&mut rig, 1, 0, 1), (ErrorCode::None, 3), "also after a crash");
+    assert_eq!(send(&mut rig, 1, 0, 1), (ErrorCode::None, 3), "the retry is also deduplicated after a crash");
     assert_eq!(rig.read_all(group, 0), [0, 1, 2, 3]);
 }
 
@@ -87,10 +87,10 @@ fn producer_recovered_from_files_is_kept_regardless_of_record_timestamps() {
         rig.checkpoint(group);
         let mut rig = rig.crash();
         rig.advance(DAY_MS / 24);
-        assert_eq!(send(&mut rig), 0, "the first answer again, with records of {timestamp}");
+        assert_eq!(send(&mut rig), 0, "the retry gets the original offset, with record timestamp {timestamp}");
         rig.now.wall_ms += DAY_MS as i64;
         rig.advance(DAY_MS / 24);
-        assert_eq!(send(&mut rig), 1, "after producer.id.expiration.ms it is forgotten");
+        assert_eq!(send(&mut rig), 1, "the producer expires after producer.id.expiration.ms");
     }
 }
 
@@ -142,7 +142,7 @@ fn a_batch_beyond_the_topics_limit_is_refused() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[("max.message.bytes", "1000")]);
     assert_eq!(rig.produce(group, value(2_000)).error, ErrorCode::MessageTooLarge);
-    assert_eq!(rig.produce(group, value(500)).base_offset.0, 0, "and got no offset");
+    assert_eq!(rig.produce(group, value(500)).base_offset.0, 0, "the rejected batch used no offset");
 }
 
 #[test]
@@ -185,18 +185,18 @@ fn stalled_batches_keep_their_order_and_time_out_individually() {
         let slice = slice(vec![(group, value(30 << 10))], Acks::All);
         let call = rig.ask(Request::Produce(ProduceSlice { timeout_ms, ..slice }));
         rig.settle();
-        assert!(rig.take(call).is_none(), "there is no room");
+        assert!(rig.take(call).is_none(), "the batch waits for memory");
         call
     };
     let (long, short, other) = (asked(&mut rig, 5_000), asked(&mut rig, 100), asked(&mut rig, 4_000));
     rig.advance(100);
     assert_eq!(outcomes(rig.take(short))[0].error, ErrorCode::RequestTimedOut);
-    assert!(rig.take(long).is_none(), "its time is not up");
+    assert!(rig.take(long).is_none(), "the request with the longer timeout is still waiting");
     rig.hold_jobs = false;
     rig.run_jobs();
     rig.advance(2_000);
-    assert_eq!(outcomes(rig.take(long))[0].base_offset.0, 2, "what came first gets the first offset");
-    assert_eq!(outcomes(rig.take(other))[0].base_offset.0, 3, "and what timed out gets none");
+    assert_eq!(outcomes(rig.take(long))[0].base_offset.0, 2, "the oldest batch gets the first offset");
+    assert_eq!(outcomes(rig.take(other))[0].base_offset.0, 3, "the batch that timed out gets no offset");
     assert!(rig.shard.clients.is_empty());
 }
 
@@ -220,10 +220,10 @@ fn requests_in_one_step_share_the_memory_budget() {
         rig.ask(Request::Produce(slice(vec![(group, value(10 << 10))], Acks::All)));
     }
     rig.settle();
-    assert!(rig.replies.len() >= 4, "some go through");
+    assert!(rig.replies.len() >= 4, "the batches that fit are acknowledged");
     assert!(
         rig.shard.context.driver.tail_bytes() <= 64 << 10,
-        "the budget holds: {}",
+        "{} bytes in memory exceed the budget",
         rig.shard.context.driver.tail_bytes()
     );
 }
@@ -244,8 +244,8 @@ fn a_full_disk_refuses_produce_at_once_and_recovers_alone() {
         accepted += i64::from(outcome.error == ErrorCode::None);
         (outcome.error != ErrorCode::None).then_some(outcome.error)
     });
-    assert_eq!(refused, Some(ErrorCode::KafkaStorageError), "not after the request's timeout");
-    assert_eq!(rig.read_all(group, 0).len() as i64, accepted, "reading goes on");
+    assert_eq!(refused, Some(ErrorCode::KafkaStorageError), "the batch is rejected without waiting for the request's timeout");
+    assert_eq!(rig.read_all(group, 0).len() as i64, accepted, "reads continue on a full disk");
     rig.disk.set_faults(SimFaults::default());
     rig.advance(3_000);
     assert_eq!(rig.produce(group, value(10 << 10)).base_offset.0, accepted);

@@ -1,4 +1,5 @@
-//! Producer state is complete on every replica, however the replica got its log and however large the state is.
+//! Tests that the producer state is complete on every replica, regardless of how the replica got its log and
+//! of the size of the state.
 
 use bytes::Bytes;
 use chronik_net::codec::ErrorCode;
@@ -15,15 +16,16 @@ use crate::shard::message::*;
 
 const PRODUCERS: i64 = 40;
 
-/// Returns two setups: in the first the state of [`PRODUCERS`] is too large for the WAL, in the second it
-/// fits.
+/// Returns two setups. In the first, the state of [`PRODUCERS`] producers is too large for the WAL. In the
+/// second, it fits.
 fn setups() -> [Setup; 2] {
     let mut spilling = Setup::default();
     spilling.limits.producer_state_bytes_max = 200;
     [spilling, Setup::default()]
 }
 
-/// The offset that a retry of each producer's first batch gets.
+/// Produces the first batch of each producer, and returns the base offsets. On later calls the batches are
+/// retries.
 fn retried(mut produce: impl FnMut(bytes::BytesMut) -> ProduceOutcome) -> Vec<i64> {
     (0..PRODUCERS).map(|id| produce(idempotent(id, 0, 0, 1)).base_offset.0).collect()
 }
@@ -84,12 +86,12 @@ fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
         cluster.kill(behind, true);
         cluster.restart(behind);
         cluster
-            .wait_until("it catches up", |cluster| cluster.high_watermark(behind, group) == PRODUCERS + 29);
+            .wait_until("the restarted replica catches up", |cluster| cluster.high_watermark(behind, group) == PRODUCERS + 29);
         cluster.advance(3_000);
         cluster.kill(behind, true);
         cluster.restart(behind);
         cluster.advance(3_000);
-        assert_eq!(producers_on(&cluster, behind, group).len(), PRODUCERS as usize, "{steps} steps");
+        assert_eq!(producers_on(&cluster, behind, group).len(), PRODUCERS as usize, "restarted after {steps} steps");
         assert_eq!(producers_on(&cluster, behind, group), producers_on(&cluster, leader, group));
     }
 }
@@ -131,7 +133,8 @@ fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snaps
     }
 }
 
-/// The snapshot lacks the aborted transactions below the log start, and a crash may bring the older log start back.
+/// A producer snapshot omits the aborted transactions below the log start. It must not be written while a
+/// crash could still restore an older log start.
 #[test]
 fn no_snapshot_is_written_before_the_log_start_is_durable() {
     let limits =

@@ -1,4 +1,5 @@
-//! Tests that read-ahead serves a backlog, and never returns data that a fetch's own read would not.
+//! Tests that read-ahead serves a backlog, and never returns data that the fetch would not have read by
+//! itself.
 
 use chronik_net::codec::ErrorCode;
 use chronik_wal::partition::log_path;
@@ -13,7 +14,8 @@ use crate::shard::message::*;
 /// Four batches of the backlog fit a fetch of this size.
 const FETCH_BYTES: u32 = 4_500;
 
-/// A node with 40 batches of one key in a closed segment, none of them in memory.
+/// Creates a node with a closed segment of 40 batches that all have the same key. None of the batches is in
+/// memory.
 fn backlog(configs: &[(&str, &str)]) -> (Rig, RaftGroupId) {
     let limits = ShardLimits { read_ahead_from_bytes: 2_000, ..ShardLimits::default() };
     let mut rig = Rig::with(Setup { limits, ..Setup::default() });

@@ -29,7 +29,7 @@ fn hold_for(cluster: &mut Cluster, nodes: &[i32], ms: u64) {
     for passed_ms in (0..ms).step_by(100) {
         cluster.advance(100);
         let behind = nodes.iter().find(|node| !holds(cluster, **node));
-        assert_eq!(behind, None, "after {passed_ms} ms");
+        assert_eq!(behind, None, "a node's metadata is stale after {passed_ms} ms");
     }
 }
 
@@ -49,7 +49,7 @@ fn a_majority_serves_its_clients_whoever_is_away() {
             0 => cluster.resume(away),
             _ => cluster.restart(away),
         }
-        assert!(!holds(&cluster, away), "it was away for long");
+        assert!(!holds(&cluster, away), "the node was down for longer than it may trust its metadata");
         cluster.advance(SOON_MS);
         hold_for(&mut cluster, &[1, 2, 3], SOON_MS);
     }
@@ -69,7 +69,8 @@ fn isolated_node_trusts_its_metadata_for_a_limited_time() {
     }
 }
 
-/// A majority responds, but a node counts only the entries that it has published itself.
+/// A response from a majority is not enough: the node must also have published the entries that the majority
+/// has.
 #[test]
 fn a_node_that_lacks_entries_is_not_recent() {
     let mut cluster = judging();
@@ -83,7 +84,7 @@ fn a_node_that_lacks_entries_is_not_recent() {
     cluster.advance(RIGHTS_HOLD_MS + SOON_MS);
     assert!(!holds(&cluster, behind) && holds(&cluster, leader));
     cluster.lose = None;
-    cluster.wait_until("it has caught up", |cluster| holds(cluster, behind));
+    cluster.wait_until("the node has caught up", |cluster| holds(cluster, behind));
 }
 
 /// The metadata Raft group stays quiescent (rule 16), and no requests are sent if authorization is disabled.
@@ -120,8 +121,8 @@ fn single_node_always_has_fresh_metadata() {
     }
 }
 
-/// This happens while a cluster forms: members that have not created the metadata Raft group yet ignore the
-/// request.
+/// A freshness request can go unanswered while a cluster forms, because members that have not created the
+/// metadata Raft group yet ignore it.
 #[test]
 fn a_node_that_was_not_answered_asks_again_long_before_its_next_survey() {
     let mut cluster = Cluster::start(&Setup { judges: true, ..Setup::default() });

@@ -1,4 +1,4 @@
-//! The WAL stays bounded, whatever is written, and loses nothing.
+//! Tests that the WAL stays within its size limit under any load, and that recycling loses no data.
 
 use super::*;
 use crate::shard::ShardLimits;
@@ -20,12 +20,12 @@ fn the_wal_stays_within_its_bound() {
         rig.fill(group, 10, 100 << 10);
         rig.fill(others[1], 1, 3_000);
         let (_, bytes) = rig.shard.context.wal.usage();
-        assert!(bytes <= 5 << 20, "round {round}: {bytes}");
+        assert!(bytes <= 5 << 20, "round {round}: the WAL has {bytes} bytes");
     }
     rig.advance(100);
     assert!(
         rig.shard.context.wal.usage().0 <= 4,
-        "segments go when they are not needed: {:?}",
+        "unneeded segments are released: {:?}",
         rig.shard.context.wal.usage()
     );
     let mut rig = rig.crash();
@@ -43,7 +43,7 @@ fn segments_are_freed_while_their_partition_is_written_all_the_time() {
     let mut most = 0;
     let mut calls = Vec::new();
     for _ in 0..150 {
-        // There is always something new to write behind when a file job ends.
+        // Keep producing, so that write-behind has new entries whenever a file job ends.
         let value = records_of(&[&vec![1; 60 << 10]], WALL_MS);
         calls.push(rig.ask(Request::Produce(slice(vec![(group, value)], Acks::All))));
         rig.step();

@@ -1,4 +1,5 @@
-//! Tests of heartbeats of stable groups, which are answered between shard steps.
+//! Tests of heartbeats in stable consumer groups. These heartbeats ("renewals") are answered between shard
+//! steps.
 
 use std::sync::Arc;
 
@@ -98,8 +99,8 @@ fn only_a_leader_with_recent_quorum_contact_renews() {
     for node in cluster.names() {
         assert_eq!(is_renewed(&mut cluster[node], partition, epoch, 0), node == leader);
     }
-    assert!(!is_renewed(&mut cluster[leader], partition, epoch, 310), "it has slept");
+    assert!(!is_renewed(&mut cluster[leader], partition, epoch, 310), "a suspended leader has no recent quorum contact");
     cluster.isolate(leader);
     cluster.advance(310);
-    assert!(!is_renewed(&mut cluster[leader], partition, epoch, 0), "it is cut off");
+    assert!(!is_renewed(&mut cluster[leader], partition, epoch, 0), "an isolated leader has no recent quorum contact");
 }

@@ -21,7 +21,7 @@ fn ask_for_image(cluster: &mut Cluster) {
 
 /// Returns where the Raft group's log starts on a node, even if that start is not durable yet.
 fn log_start(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
-    cluster[node].shard.context.driver.log_start(group).expect("it is there").index
+    cluster[node].shard.context.driver.log_start(group).expect("the Raft group exists").index
 }
 
 fn written(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
@@ -49,7 +49,7 @@ fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
         if log_start(&cluster, follower, RaftGroupId::METADATA) > first {
             break;
         }
-        assert!(cluster[follower].write_turn() | cluster.step(), "the second image is made");
+        assert!(cluster[follower].write_turn() | cluster.step(), "the follower applies the second image");
     }
     cluster[follower].hold_jobs = false;
     cluster.settle();
@@ -72,10 +72,11 @@ fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
     cluster.kill(follower, true);
     cluster.restart(follower);
     let snapshot = &cluster[follower].shard.context.snapshot;
-    assert!(["one", "two", "three"].iter().all(|name| snapshot.topic(name).is_some()), "all are there");
+    assert!(["one", "two", "three"].iter().all(|name| snapshot.topic(name).is_some()), "all topics survive the restart");
 }
 
-/// Makes a follower whose files hold several segments receive a snapshot far beyond them.
+/// Sets up a follower with several segments on disk, and makes it receive a Raft snapshot whose start is far
+/// beyond those segments.
 fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) {
     let group = cluster.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
     let leader = cluster.leader(group);
@@ -95,7 +96,7 @@ fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) 
     assert!(log_start(cluster, leader, group) > written(cluster, follower, group));
     cluster[follower].hold_jobs = true;
     cluster.heal();
-    cluster.wait_until("the snapshot is there", |cluster| {
+    cluster.wait_until("the snapshot is installed", |cluster| {
         log_start(cluster, follower, group) > written(cluster, follower, group)
     });
     (group, leader, follower)
@@ -117,14 +118,14 @@ fn the_log_start_moves_while_the_files_are_dropped_for_a_snapshot() {
         cluster.produce(leader, group, value(10), Acks::All);
     }
     delete_before(&mut cluster, leader, group, 61);
-    cluster.wait_until("the follower has heard", |cluster| {
+    cluster.wait_until("the follower has applied the new log start", |cluster| {
         cluster[follower].shard.context.partitions[&group].log_start == KafkaOffset(61)
     });
     cluster[follower].hold_jobs = false;
     cluster.advance(2_000);
     let partition = &cluster[follower].shard.context.partitions[&group];
     assert_eq!(partition.files.written().index, partition.applied, "writing has resumed");
-    assert_eq!(cluster[follower].files(TOPIC, 0, ".log").len(), 1, "what was before is gone");
+    assert_eq!(cluster[follower].files(TOPIC, 0, ".log").len(), 1, "the old segments are deleted");
     cluster.kill(follower, true);
     cluster.restart(follower);
     cluster.advance(1_000);

@@ -1,4 +1,4 @@
-//! A test node with one shard, which does the pump's work without glommio. Several of them form a
+//! A test node ("rig") with one shard. It does the pump's work without an event loop. Several rigs form a
 //! [`super::Cluster`].
 
 use std::collections::{BTreeMap, VecDeque};
@@ -157,7 +157,7 @@ impl Rig {
     pub(crate) fn stop(&mut self) {
         self.handle(Event::Stop);
         self.settle();
-        assert!(self.shard.has_stopped(), "a clean stop ends");
+        assert!(self.shard.has_stopped(), "the clean shutdown completes");
     }
 
     pub(crate) fn handle(&mut self, event: Event) {
@@ -183,7 +183,7 @@ impl Rig {
             // Stalled batches proceed when WAL segments are freed, a few milliseconds later.
             self.advance(5);
         }
-        panic!("the request is answered")
+        panic!("the request was not answered in time")
     }
 
     pub(crate) fn take(&mut self, call: Call) -> Option<Reply> {
@@ -199,7 +199,7 @@ impl Rig {
         assert_eq!(outdated, None);
         assert!(
             peer.is_empty() || !self.setup.cluster.is_empty(),
-            "a node on its own has nobody to write to"
+            "a single node sends no peer messages"
         );
         self.peer.extend(peer);
         if let Some(why) = fatal {
@@ -229,7 +229,8 @@ impl Rig {
         worked
     }
 
-    /// Prepares a full-size WAL segment, as load would. For tests that hold back all jobs afterwards.
+    /// Prepares a full-size WAL segment, as the WAL would under load. For tests that hold back all jobs
+    /// afterwards.
     pub(crate) fn prepare_wal(&mut self) {
         self.shard.context.wal.hurry();
         self.settle();
@@ -298,16 +299,16 @@ impl Rig {
     pub(crate) fn admin(&mut self, request: ControllerRequest) -> ControllerReply {
         match self.answer(Request::Controller { request: Box::new(request), timeout_ms: 10_000 }) {
             Reply::Controller(reply) => *reply,
-            other => panic!("an answer of the controller, not {other:?}"),
+            other => panic!("expected a controller reply, got {other:?}"),
         }
     }
 
     /// Creates a topic, and waits until its partitions have leaders.
     pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
         let Reply::Controller(reply) = self.answer(creation(name, partitions, configs)) else {
-            panic!("an answer of the controller")
+            panic!("expected a controller reply")
         };
-        let ControllerReply::CreateTopics(made) = *reply else { panic!("an answer to CreateTopics") };
+        let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
         assert_eq!(made.topics[0].error_code, 0, "{made:?}");
         self.group(name, 0)
     }
@@ -330,7 +331,7 @@ impl Rig {
             ControllerReply::IncrementalAlterConfigs(response) => {
                 assert_eq!(response.responses[0].error_code, 0);
             }
-            other => panic!("an answer to IncrementalAlterConfigs, not {other:?}"),
+            other => panic!("expected a reply to IncrementalAlterConfigs, got {other:?}"),
         }
     }
 
@@ -354,7 +355,7 @@ impl Rig {
     ) -> ProduceOutcome {
         match self.answer(Request::Produce(slice(vec![(group, records)], acks))) {
             Reply::Produce(mut outcomes) => outcomes.remove(0),
-            other => panic!("an answer to Produce, not {other:?}"),
+            other => panic!("expected a reply to Produce, got {other:?}"),
         }
     }
 
@@ -374,7 +375,7 @@ impl Rig {
     pub(crate) fn fetch_slice(&mut self, slice: FetchSlice) -> Vec<FetchOutcome> {
         match self.answer(Request::Fetch(slice)) {
             Reply::Fetch(outcomes) => outcomes,
-            other => panic!("an answer to Fetch, not {other:?}"),
+            other => panic!("expected a reply to Fetch, got {other:?}"),
         }
     }
 
@@ -390,7 +391,7 @@ impl Rig {
             }
             let found = offsets_in(&outcome.records);
             let found: Vec<i64> = found.into_iter().filter(|offset| *offset >= next).collect();
-            next = found.last().expect("a fetch below the high watermark gives something") + 1;
+            next = found.last().expect("a fetch below the high watermark returns records") + 1;
             all.extend(found);
         }
     }
@@ -404,7 +405,7 @@ impl Rig {
         };
         match self.answer(Request::ListOffsets(vec![query])) {
             Reply::Offsets(answers) => answers[0],
-            other => panic!("an answer to ListOffsets, not {other:?}"),
+            other => panic!("expected a reply to ListOffsets, got {other:?}"),
         }
     }
 
@@ -416,7 +417,7 @@ impl Rig {
         let items = vec![DeleteItem { group, before: KafkaOffset(before) }];
         match self.answer(Request::DeleteRecords { items, timeout_ms: 5_000 }) {
             Reply::Deleted(outcomes) => outcomes[0],
-            other => panic!("an answer to DeleteRecords, not {other:?}"),
+            other => panic!("expected a reply to DeleteRecords, got {other:?}"),
         }
     }
 
@@ -476,7 +477,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     let part = MetadataPart { log, host };
     let mut shard = Shard::open(disk, &seed, recovered, snapshot, Some(part)).expect("the shard starts");
     if setup.cluster.is_empty() || setup.fresh {
-        shard.begin_cluster(&setup.cluster).expect("the metadata group is made");
+        shard.begin_cluster(&setup.cluster).expect("the metadata Raft group is created");
         return shard;
     }
     let members = members(setup);
@@ -490,9 +491,9 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
             configuration_index: RaftIndex(0),
             snapshot_data: image.into(),
         };
-        shard.context.driver.create_group(group, &mut shard.context.wal).expect("the metadata group is made");
+        shard.context.driver.create_group(group, &mut shard.context.wal).expect("the metadata Raft group is created");
     }
-    shard.context.partitions.get_mut(&RaftGroupId::METADATA).expect("it has a partition").members = members;
+    shard.context.partitions.get_mut(&RaftGroupId::METADATA).expect("the metadata Raft group has a partition").members = members;
     shard
 }
 

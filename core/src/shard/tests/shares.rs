@@ -1,5 +1,5 @@
-//! Tests with a share group's partition leader and its share coordinator on two nodes, one of which fails at
-//! the worst moment.
+//! Tests of share groups in which the partition leader and the share coordinator are on different nodes, and
+//! one of the two fails at the worst moment.
 
 use chronik_net::codec::modern::{Acknowledgement, Delivery};
 use chronik_wal::types::{NodeId, RaftGroupId};
@@ -21,7 +21,7 @@ const LOCK_MS: u64 = 30_000;
 /// First offset, last offset, and either the acknowledgement type or the delivery count.
 type Range<T> = (i64, i64, T);
 
-/// Ten records with a delivery limit of three, acquired by the member `one`.
+/// A cluster with ten records that the member `one` has acquired. The delivery limit is three.
 struct Queue {
     cluster: Cluster,
     partition: RaftGroupId,
@@ -42,7 +42,7 @@ impl Queue {
         let coordinator = leader % 3 + 1;
         move_leader(&mut cluster, states, coordinator);
         cluster.advance(1_000);
-        let topic_id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("it is made").id;
+        let topic_id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
         let key = ShareKey { group: "g".into(), topic_id, partition: 0 };
         let message = ShareMessage { operation: Operation::Ensure, key, ..ShareMessage::default() };
         let message = PeerMessage::Share { group: states, message };
@@ -87,7 +87,7 @@ impl Queue {
     fn outcome(&mut self, (node, call): (i32, Call)) -> Delivery {
         match self.cluster.answer_to(node, call) {
             Reply::Share(mut rows) => rows.remove(0),
-            other => panic!("an answer to a share fetch, not {other:?}"),
+            other => panic!("expected a reply to a share fetch, got {other:?}"),
         }
     }
 
@@ -101,7 +101,7 @@ impl Queue {
         acquired(&self.outcome(call))
     }
 
-    /// Drops the window's writes, or their responses.
+    /// Drops the writes to the share coordinator or, if `of_answers` is set, their responses.
     fn lose_writes(&mut self, of_answers: bool) {
         self.cluster.lose = Some(Box::new(
             move |_, _, sent| matches!(sent, PeerMessage::Share { message, .. } if message.is_answer == of_answers),
@@ -184,7 +184,7 @@ fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
         assert_eq!(
             counts,
             vec![vec![1, 2, 3]; 10],
-            "answers: {of_answers}, another leader: {changes_leader}"
+            "responses dropped: {of_answers}, leader changed: {changes_leader}"
         );
     }
 }
@@ -205,7 +205,7 @@ fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_ho
     let mut queue = Queue::new(3);
     assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 0);
     let budget = Budget::new(100, 1 << 20);
-    let (records, bytes) = budget.take().expect("no shard holds it");
+    let (records, bytes) = budget.take().expect("no shard holds the budget");
     let (partition, acknowledged) = (queue.partition, Vec::new());
     let wish = Wish {
         min_bytes: 1,

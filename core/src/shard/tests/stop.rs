@@ -84,7 +84,8 @@ fn a_stop_ends_on_a_full_disk() {
     assert_eq!(rig.read_all(group, 0), [0, 1, 2]);
 }
 
-/// A batch waits for memory when the shutdown begins, and only writing partition files frees that memory.
+/// A batch waits for memory when the shutdown begins. Only writing the partition files frees that memory, so
+/// the shutdown must keep writing them.
 #[test]
 fn a_stop_does_not_wait_for_a_batch_that_waits_for_memory() {
     let limits = ShardLimits { tail_bytes_max: 64 << 10, ..Setup::default().limits };
@@ -97,15 +98,16 @@ fn a_stop_does_not_wait_for_a_batch_that_waits_for_memory() {
     let calls = [produce(&mut rig), produce(&mut rig), produce(&mut rig)];
     rig.stop();
     for call in calls {
-        let Some(Reply::Produce(outcomes)) = rig.take(call) else { panic!("an answer to Produce") };
+        let Some(Reply::Produce(outcomes)) = rig.take(call) else { panic!("expected a reply to Produce") };
         assert_eq!(outcomes[0].error, ErrorCode::None);
     }
     let mut rig = rig.crash();
     assert_eq!(rig.read_all(group, 0), [0, 1, 2]);
 }
 
-/// Another shard of the node may take long to complete its requests. Meanwhile the other nodes elect new
-/// leaders, and term changes are written to the WAL without a check for space.
+/// A stopped shard keeps running while another shard of the node completes its requests, which may take long.
+/// Meanwhile the other nodes elect new leaders, and the stopped shard writes the term changes to its WAL
+/// without checking for space.
 #[test]
 fn a_stop_ends_though_the_others_fill_the_wal() {
     let limits = ShardLimits { tail_bytes_max: 16 << 20, ..Setup::default().limits };
@@ -114,7 +116,7 @@ fn a_stop_ends_though_the_others_fill_the_wal() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let mut leader = cluster.leader(group);
     let controller = cluster.leader(chronik_wal::types::RaftGroupId::METADATA);
-    let stops = cluster.others(leader).into_iter().find(|node| *node != controller).expect("leads nothing");
+    let stops = cluster.others(leader).into_iter().find(|node| *node != controller).expect("a node that leads neither Raft group");
     cluster[stops].handle(Event::Stop);
     for _ in 0..40 {
         let records = records_of(&[&vec![7; 100 << 10]], WALL_MS);
@@ -125,7 +127,7 @@ fn a_stop_ends_though_the_others_fill_the_wal() {
         cluster.answer(leader, Request::TransferLeader { group, to: to.map(NodeId) });
         leader = cluster.leader(group);
     }
-    cluster.wait_until("it has stopped", |cluster| cluster[stops].shard.has_stopped());
+    cluster.wait_until("the node has stopped", |cluster| cluster[stops].shard.has_stopped());
 }
 
 #[test]
@@ -140,8 +142,8 @@ fn every_start_and_stop_keeps_everything() {
     }
 }
 
-/// The last WAL write of a clean shutdown is a closing mark for all earlier writes. Without it, corruption in
-/// the last acknowledged data would be mistaken for a torn tail.
+/// The last WAL write of a clean shutdown is a closing mark, which proves that all earlier writes were
+/// complete. Without it, corruption in the last acknowledged data would be mistaken for a torn tail.
 #[test]
 fn the_closing_mark_comes_after_what_others_still_send() {
     let (mut cluster, group, leader) = Cluster::led();

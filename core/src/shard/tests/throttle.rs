@@ -60,7 +60,8 @@ fn is_acknowledged_soon(cluster: &mut Cluster, leader: i32, group: RaftGroupId) 
     })
 }
 
-/// Allowed burst: one append, plus what a new voter may lack.
+/// Bytes allowed above the rate: one append, plus the entries that a replica may still lack when it is
+/// promoted to voter.
 const BURST_BYTES: u64 = 2 << 20;
 
 /// Adds a replica on a second node at a throttled rate, while the partition receives writes.
@@ -77,16 +78,16 @@ fn grows_at(rate_config: &str, replicas_config: &str) {
     let mut took_ms = 0;
     while view(&cluster).is_reassigning() || cluster.in_sync(leader, group).len() < 2 {
         took_ms = cluster.now.mono_ms - start_ms;
-        assert!(took_ms < 30_000, "it comes to an end");
+        assert!(took_ms < 30_000, "the reassignment completes within 30 s");
         let allowed = took_ms * RATE / 1_000 + BURST_BYTES;
-        assert!(sent.get() <= allowed, "{} bytes after {took_ms} ms", sent.get());
-        assert!(is_acknowledged_soon(&mut cluster, leader, group), "after {took_ms} ms");
+        assert!(sent.get() <= allowed, "{} bytes were sent in {took_ms} ms, which exceeds the rate", sent.get());
+        assert!(is_acknowledged_soon(&mut cluster, leader, group), "an acknowledgement was delayed {took_ms} ms into the reassignment");
         cluster.advance(10);
     }
     let ideal_ms = (BATCHES * BATCH_BYTES) as u64 * 1_000 / RATE;
-    assert!((ideal_ms / 2..ideal_ms * 3).contains(&took_ms), "{took_ms} ms, not about {ideal_ms}");
-    assert_eq!(cluster.leader(group), leader, "no election was disturbed");
-    cluster.wait_until("it has all", |cluster| {
+    assert!((ideal_ms / 2..ideal_ms * 3).contains(&took_ms), "the reassignment took {took_ms} ms, expected about {ideal_ms} ms");
+    assert_eq!(cluster.leader(group), leader, "throttling causes no leader change");
+    cluster.wait_until("the new replica has caught up", |cluster| {
         cluster.high_watermark(joiner, group) == cluster.high_watermark(leader, group)
     });
 }
@@ -111,18 +112,18 @@ fn a_replica_in_sync_or_needed_is_never_held_back() {
         let [late, other] = cluster.others(leader)[..] else { panic!("three nodes") };
         let before_ms = cluster.now.mono_ms;
         fill(&mut cluster, leader, group);
-        assert!(cluster.now.mono_ms - before_ms < 2_000, "{side}: in sync, at full speed");
+        assert!(cluster.now.mono_ms - before_ms < 2_000, "{side}: in-sync replicas are not throttled");
         cluster.kill(late, true);
         fill(&mut cluster, leader, group);
         cluster.restart(late);
         cluster.advance(3_000);
         let all = cluster.high_watermark(leader, group);
         let has = cluster.high_watermark(late, group);
-        assert!(has < all, "{side}: it catches up slowly: {has} of {all}");
+        assert!(has < all, "{side}: the lagging replica must be throttled, but has {has} of {all} records");
         assert!(is_acknowledged_soon(&mut cluster, leader, group));
         // With the other follower down, every commit needs the lagging replica.
         cluster.kill(other, true);
-        cluster.wait_until("what it lacks has come", |cluster| {
+        cluster.wait_until("the lagging replica has caught up", |cluster| {
             cluster.in_sync(leader, group).len() == 2 && cluster.high_watermark(late, group) >= all
         });
         assert!(is_acknowledged_soon(&mut cluster, leader, group), "{side}");

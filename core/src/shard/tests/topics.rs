@@ -18,7 +18,7 @@ pub(super) fn delete(rig: &mut Rig) {
     let request = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(1_000);
     match rig.admin(ControllerRequest::DeleteTopics(request, 3)) {
         ControllerReply::DeleteTopics(response) => assert_eq!(response.responses[0].error_code, 0),
-        other => panic!("an answer to DeleteTopics, not {other:?}"),
+        other => panic!("expected a reply to DeleteTopics, got {other:?}"),
     }
 }
 
@@ -35,7 +35,7 @@ fn recreated_topic_has_no_data_of_the_deleted_one() {
     assert_eq!(rig.files(TOPIC, 0, ".log").len(), 1);
     delete(&mut rig);
     assert_eq!(rig.produce(old, value()).error, ErrorCode::UnknownTopicOrPartition);
-    assert!(rig.files(TOPIC, 0, "").is_empty(), "its files are gone");
+    assert!(rig.files(TOPIC, 0, "").is_empty(), "the deleted topic's files are gone");
     let new = rig.topic(TOPIC, 1, &[]);
     assert_ne!(new, old, "a group id is never used again");
     assert_eq!(rig.produce(new, value()).base_offset.0, 0);
@@ -82,7 +82,7 @@ fn pending_file_deletion_of_a_deleted_partition_is_dropped() {
     rig.advance(600);
     assert!(rig.delete_records(group, 15).is_ok());
     rig.settle();
-    assert!(rig.shard.storage.is_deletion_due(group), "the drop waits for the write under way");
+    assert!(rig.shard.storage.is_deletion_due(group), "the deletion waits for the running write");
     delete(&mut rig);
     rig.hold_jobs = false;
     rig.run_jobs();
@@ -91,7 +91,8 @@ fn pending_file_deletion_of_a_deleted_partition_is_dropped() {
     rig.stop();
 }
 
-/// Otherwise the next topic of that name could never write its files, and its shard could never free its WAL.
+/// If the files of a corrupt partition remained, the next topic of that name could never write its files, and
+/// its shard could never free its WAL.
 #[test]
 fn the_files_of_a_damaged_partition_go_with_its_topic() {
     let mut rig = Rig::new();
@@ -104,7 +105,7 @@ fn the_files_of_a_damaged_partition_go_with_its_topic() {
     let path = slot_path(&shard_directory(std::path::Path::new("/chronik"), ShardId(0)), 0);
     let contents = rig.disk.contents(&path).expect("the first segment");
     let needle = b"the value of number 3";
-    let at = contents.windows(needle.len()).position(|window| window == needle).expect("it is there");
+    let at = contents.windows(needle.len()).position(|window| window == needle).expect("the value is in the WAL segment");
     rig.disk.flip_bit(&path, at as u64, 1);
     let mut rig = rig.crash();
     assert!(rig.shard.context.damaged.contains_key(&old));
@@ -128,11 +129,11 @@ fn partitions_are_added() {
     let request = CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(1_000);
     match rig.admin(ControllerRequest::CreatePartitions(request)) {
         ControllerReply::CreatePartitions(response) => assert_eq!(response.results[0].error_code, 0),
-        other => panic!("an answer to CreatePartitions, not {other:?}"),
+        other => panic!("expected a reply to CreatePartitions, got {other:?}"),
     }
     let groups: Vec<RaftGroupId> = (0..3).map(|number| rig.group(TOPIC, number)).collect();
     for group in &groups {
-        assert_eq!(rig.produce(*group, value()).error, ErrorCode::None, "it leads at once");
+        assert_eq!(rig.produce(*group, value()).error, ErrorCode::None, "each new partition has a leader immediately");
     }
     let mut rig = rig.crash();
     for group in groups {

@@ -1,4 +1,4 @@
-//! A rolling upgrade: nothing is written that an older node of the cluster could not read.
+//! Tests that during a rolling upgrade, nothing is written that an older node of the cluster could not read.
 
 use chronik_wal::types::{NodeId, RaftGroupId};
 use kafka_protocol::ResponseError;
@@ -20,9 +20,9 @@ fn try_large(cluster: &mut Cluster, name: &str) -> i16 {
 fn try_topic(cluster: &mut Cluster, name: &str, configs: &[(&str, &str)]) -> i16 {
     let controller = cluster.leader(RaftGroupId::METADATA);
     let Reply::Controller(reply) = cluster.answer(controller, creation_of(name, 1, 3, configs)) else {
-        panic!("an answer of the controller")
+        panic!("expected a controller reply")
     };
-    let ControllerReply::CreateTopics(made) = *reply else { panic!("an answer to CreateTopics") };
+    let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
     made.topics[0].error_code
 }
 
@@ -33,14 +33,14 @@ fn try_security(cluster: &mut Cluster, node: i32) -> ResponseError {
     let request = Box::new(ControllerRequest::AlterToken(change));
     let Reply::Controller(reply) = cluster.answer(node, Request::Controller { request, timeout_ms: 10_000 })
     else {
-        panic!("an answer of the controller")
+        panic!("expected a controller reply")
     };
     let ControllerReply::Refused(code, _) = *reply else { panic!("{reply:?}") };
     code
 }
 
 #[test]
-fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
+fn new_features_are_enabled_once_every_node_supports_them() {
     const INVALID_CONFIG: i16 = 40;
     const INVALID_TOPIC: i16 = 17;
     let mut cluster = Cluster::start(&Setup::default());
@@ -49,9 +49,9 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     }
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "early"), INVALID_CONFIG);
-    assert_eq!(try_topic(&mut cluster, "__transaction_state", &[]), INVALID_TOPIC, "nor transactions");
+    assert_eq!(try_topic(&mut cluster, "__transaction_state", &[]), INVALID_TOPIC, "transactions are disabled while a node is older");
     assert_eq!(cluster[2].shard.context.snapshot.features.transaction_version, 0);
-    assert_eq!(try_topic(&mut cluster, "early", &COMPACT), INVALID_CONFIG, "it could not read the log");
+    assert_eq!(try_topic(&mut cluster, "early", &COMPACT), INVALID_CONFIG, "an older node could not read a compacted log");
     for node in 1..=3 {
         assert_eq!(try_security(&mut cluster, node), ResponseError::UnsupportedVersion);
     }
@@ -77,15 +77,15 @@ fn what_older_nodes_lack_is_let_in_once_every_node_has_it() {
     cluster.kill(3, true);
     cluster.restart(3);
     cluster.advance(1_000);
-    assert!(!cluster[1].shard.context.snapshot.has_compacted, "an older node may still come");
+    assert!(!cluster[1].shard.context.snapshot.has_compacted, "compaction is unused, so an older node may still join");
     assert_eq!(cluster[2].shard.context.snapshot.features.transaction_version, 2);
     assert!(!cluster[2].shard.context.snapshot.has_transactions);
     assert_eq!(try_topic(&mut cluster, "__transaction_state", &[]), 0);
     assert_eq!(try_topic(&mut cluster, "compacted", &COMPACT), 0);
     cluster.advance(1_000);
     for node in 1..=3 {
-        assert!(cluster[node].shard.context.snapshot.has_compacted, "it could not read this topic");
-        assert!(cluster[node].shard.context.snapshot.has_transactions, "nor this one");
+        assert!(cluster[node].shard.context.snapshot.has_compacted, "an older node could not read the compacted topic");
+        assert!(cluster[node].shard.context.snapshot.has_transactions, "an older node could not read the transaction state topic");
     }
     let group = cluster[1].group("large", 0);
     let leader = cluster.leader(group);

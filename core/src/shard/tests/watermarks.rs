@@ -1,4 +1,4 @@
-//! Shard 0 asks the leaders on other nodes for their high watermarks.
+//! Tests of high watermark queries, which shard 0 sends to leaders on other nodes.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ type Led = ((Uuid, i32), i32, i64);
 fn spread() -> (Cluster, Vec<Led>) {
     let mut cluster = Cluster::new();
     cluster.topic_of(TOPIC, PARTITIONS, 1, &[]);
-    let id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("it is made").id;
+    let id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
     let mut elsewhere = Vec::new();
     for number in 0..PARTITIONS {
         let group = cluster[1].group(TOPIC, number as usize);
@@ -43,7 +43,7 @@ fn ask(cluster: &mut Cluster, partitions: impl Iterator<Item = (Uuid, i32)>) -> 
         Reply::Watermarks(found) => {
             (found.into_iter().map(|end| Some(end?.0)).collect(), cluster.now.mono_ms - begun_ms)
         }
-        other => panic!("high watermarks, not {other:?}"),
+        other => panic!("expected high watermarks, got {other:?}"),
     }
 }
 
@@ -69,7 +69,7 @@ fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
     assert_eq!(lost.take(), 64, "the peer connection is not flooded");
 
     cluster[1].handle(Event::OlderNode(NodeId(3), GROUPS_FROM - 1));
-    assert_eq!((ask(&mut cluster, partitions()), lost.get()), ((without(3), 0), 0), "it could not read that");
+    assert_eq!((ask(&mut cluster, partitions()), lost.get()), ((without(3), 0), 0), "no request is sent to a node that is too old to decode it");
     cluster.kill(2, true);
     assert_eq!(ask(&mut cluster, partitions()), (vec![None; all.len()], 0));
 }

@@ -31,16 +31,16 @@ fn segments_are_closed_by_size_and_by_time() {
     let group = rig.topic(TOPIC, 1, &[("segment.bytes", "1048576"), ("segment.ms", "60000")]);
     rig.fill(group, 12, 100 << 10);
     rig.advance(1_000);
-    assert_eq!(rig.files(TOPIC, 0, ".log").len(), 2, "by size");
+    assert_eq!(rig.files(TOPIC, 0, ".log").len(), 2, "a segment is rolled by size");
     rig.advance(61_000);
     rig.fill(group, 1, 10);
     rig.advance(1_000);
-    assert_eq!(rig.files(TOPIC, 0, ".log").len(), 3, "by time");
+    assert_eq!(rig.files(TOPIC, 0, ".log").len(), 3, "a segment is rolled by time");
     assert_eq!(rig.read_all(group, 0), (0..13).collect::<Vec<_>>());
 }
 
 #[test]
-fn low_numbers_do_not_starve_the_others() {
+fn partitions_with_low_ids_do_not_starve_the_others() {
     let limits = ShardLimits { write_behind_bytes: 1_000, ..Setup::default().limits };
     let mut rig = Rig::with(Setup { limits, ..Setup::default() });
     rig.topic(TOPIC, 40, &[]);
@@ -59,7 +59,7 @@ fn low_numbers_do_not_starve_the_others() {
         written.extend(files);
         rig.run_jobs();
     }
-    assert_eq!(written.len(), groups.len(), "each was written once before any was written often");
+    assert_eq!(written.len(), groups.len(), "every partition is written before any is written repeatedly");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn recovery_resumes_at_the_end_of_files_and_wal() {
     }
     let unwritten = rig.shard.context.partitions[&group].unwritten_bytes;
     rig.advance(1_000);
-    assert_eq!(rig.shard.context.partitions[&group].unwritten_bytes, 0, "of {unwritten}");
+    assert_eq!(rig.shard.context.partitions[&group].unwritten_bytes, 0, "all {unwritten} recovered bytes are written to the files");
 }
 
 #[test]
@@ -91,18 +91,18 @@ fn what_consumers_read_from_the_files_stays_in_the_page_cache() {
         rig.advance(3_000);
         rig.shard.context.partitions[&group].files.writes_past_cache()
     };
-    assert!(past_cache(&mut rig), "nobody has read");
+    assert!(past_cache(&mut rig), "without consumers, writes bypass the page cache");
     let end = rig.shard.context.partitions[&group].high_watermark;
     rig.fetch(group, end.0);
     assert!(past_cache(&mut rig), "a consumer at the end reads from memory");
     assert!(!rig.read_all(group, 0).is_empty());
-    assert!(!past_cache(&mut rig), "somebody is behind");
+    assert!(!past_cache(&mut rig), "with a lagging consumer, writes use the page cache");
     rig.advance(60_000);
-    assert!(past_cache(&mut rig), "nobody is any more");
+    assert!(past_cache(&mut rig), "writes bypass the page cache again once no consumer lags");
 }
 
-/// The partition whose write found the disk full is deleted, and nothing else needs writing. Its failed write
-/// must stop counting.
+/// The partition whose write found the disk full is deleted, and nothing else needs writing. The shard must
+/// then stop treating the disk as full.
 #[test]
 fn a_disk_that_was_full_for_a_deleted_partition_is_not_full_any_more() {
     let mut rig = Rig::new();

@@ -10,8 +10,8 @@ use uuid::Uuid;
 use crate::config::endpoint::Endpoint;
 use crate::metadata::snapshot::Snapshot;
 
-/// Maximum number of unknown nodes that this node connects back to after they connected to it. More than ever
-/// join at once.
+/// Maximum number of unknown nodes that this node connects back to after they have connected to it. This is
+/// more than the number of nodes that ever join at once.
 const HEARD_MAX: usize = 64;
 
 /// The addresses of the other nodes.
@@ -19,8 +19,9 @@ const HEARD_MAX: usize = 64;
 pub(crate) struct Addresses {
     /// Addresses from the metadata and the configuration.
     known: BTreeMap<NodeId, Arc<str>>,
-    /// Addresses that nodes advertised when they connected to this one. Needed for nodes that have not
-    /// registered yet or have moved. An address is used until its node is unreachable there.
+    /// Addresses that nodes advertised when they connected to this node. They are needed for nodes that have
+    /// not registered yet or have changed address. An advertised address is used until a connection to it
+    /// fails.
     heard: BTreeMap<NodeId, Arc<str>>,
 }
 
@@ -50,8 +51,8 @@ impl Addresses {
     }
 }
 
-/// Returns the addresses of the other nodes. The metadata takes precedence over the node file, whose address
-/// a peer connection tries second (core/docs/safety.md, rule 18).
+/// Returns the addresses of the other nodes. The address in the metadata takes precedence. A peer connection
+/// falls back to the address in the node file (core/docs/safety.md, rule 18).
 pub(crate) fn known_addresses(
     own: NodeId,
     configured: &BTreeMap<NodeId, Endpoint>,

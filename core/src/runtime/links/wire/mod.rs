@@ -45,12 +45,12 @@ const KIND_DISK_LOW: u8 = 9;
 const KIND_LOG_START: u8 = 10;
 const KIND_CACHED: u8 = 11;
 
-/// Minimum batch size for reusing the batch's own CRC. For a smaller batch, recomputing the checksum costs no
-/// more.
+/// A batch of at least this size contributes its own CRC to the frame's checksum, instead of being
+/// checksummed again. For a smaller batch, computing the checksum again is just as fast.
 const SUMMED_BYTES_MIN: usize = 8 << 10;
 
-/// Maximum number of leader events per frame; a longer list is split. About 200 KiB with three in-sync
-/// replicas each.
+/// Maximum number of leader events per frame; a longer list is split. A full frame is about 200 KiB if each
+/// event lists three in-sync replicas.
 const LEADERS_PER_FRAME_MAX: usize = 4_096;
 
 /// Maximum number of nodes in one ISR: more than any replica assignment has.
@@ -62,7 +62,7 @@ const LEADERS_VERSION: u8 = 1;
 /// Encoded size of a leader event without its ISR.
 const LEADER_BYTES: usize = 16 + 4 + 8 + 4 + 2;
 
-/// Encoded size of a compaction report: a replica and an offset.
+/// Encoded size of a compaction report, which consists of a peer id and an offset.
 const COMPACTED_BYTES: usize = 16;
 
 /// Encoded size of a report of cached entries.
@@ -87,7 +87,8 @@ pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame
     match message {
         PeerMessage::Raft { group, message } => take(raft_frame(group, message, shard_count)),
         PeerMessage::Heartbeats(mut list) => {
-            // The list format has no field for a context, so a heartbeat with one gets its own frame.
+            // The encoding of a heartbeat list has no field for a Raft context, so a heartbeat that carries a
+            // context is sent in its own frame.
             let with_context = list.extract_if(.., |(_, message)| !message.context.is_empty());
             let alone: Vec<(RaftGroupId, Message)> = with_context.collect();
             alone.into_iter().for_each(|(group, message)| take(raft_frame(group, message, shard_count)));
@@ -197,8 +198,8 @@ fn raft_frame(group: RaftGroupId, message: Message, shard_count: u16) -> Frame {
     Frame { small, parts, sums, ..Frame::new(KIND_RAFT, shard_of(group, shard_count).0, group.0) }
 }
 
-/// Returns the CRCs of the batches in an append. Each batch was verified against its CRC when it was
-/// received. The first part is not a payload.
+/// Returns the CRCs of the batches in a Raft append message. Each batch was verified against its CRC when it
+/// was received. The first part of the frame is skipped, because it is not the payload of an entry.
 fn batch_sums(parts: &[Bytes]) -> Vec<KnownSum> {
     let payloads = parts.iter().enumerate().skip(1).filter(|(_, payload)| payload.len() >= SUMMED_BYTES_MIN);
     let sums = payloads.filter_map(|(part, payload)| {

@@ -2,9 +2,9 @@
 //! the shard's [`ClientRequests`].
 //!
 //! Invariants (core/docs/safety.md, rule 7):
-//! - Batches that were read ahead replace a read only if that read could have returned them: they are from
-//!   the same segment, and within its offset and byte limits. Otherwise, and after an error, the fetch does
-//!   its own read.
+//! - A fetch uses the result of a read-ahead only if its own read could have returned the same batches: they
+//!   must be from the same segment, and within the fetch's offset and byte limits. Otherwise, or if the
+//!   read-ahead failed, the fetch does its own read.
 //! - A node holds a bounded number of read-aheads, each for at most a few seconds.
 
 use chronik_wal::partition::{FileDone, ReadBatches};
@@ -51,10 +51,12 @@ impl ReadAhead {
 }
 
 impl ReadsAhead {
-    /// Reads the batches after `read`, if that was a full read of a backlog.
+    /// Starts a read-ahead of the batches that follow `read`, if `read` came close to its size limit and a
+    /// backlog remains.
     pub(super) fn follow(&mut self, context: &mut ShardContext, item: &FetchItem, read: &ReadBatches) {
         let max_bytes = FILE_READ_BYTES_MAX.min(item.max_bytes as usize);
-        // If the response size limit truncated this read, it will truncate the next one too.
+        // A read that the response size limit cut short is not followed up, because the next read would be
+        // cut short too.
         let is_full = read.data.len() * 2 > max_bytes;
         let is_backlog = read.left_bytes.min(read.data.len() as u64) >= context.limits.read_ahead_from_bytes;
         let by_memory = context.limits.fetch_bytes_max / MEMORY_PART / FILE_READ_BYTES_MAX as u64;

@@ -1,10 +1,10 @@
 //! Computes the bytes available to a fetch. This amount, not the size of the response, decides whether the
 //! fetch waits.
 //!
-//! As in Kafka, a fetch waits while its partitions together have fewer than `min_bytes` available, each
-//! counted up to its own size limit. A fetch that reads an older segment of a partition is far behind and
-//! does not wait. The response may hold less than is available: only whole batches, and at most one file
-//! read.
+//! As in Kafka, a fetch waits while its partitions together have fewer than `min_bytes` available. Each
+//! partition counts up to its own size limit. A fetch that reads an older segment of a partition is far
+//! behind and does not wait. The response may hold less than is available, because it contains only whole
+//! batches, and the result of at most one file read per partition.
 
 use chronik_wal::partition::ReadBatches;
 use chronik_wal::types::KafkaOffset;
@@ -56,8 +56,8 @@ impl ClientRequests {
         if item.offset >= below {
             return read_bytes;
         }
-        // If entries have left the tail since the file was read, they are in a file too, and there are many
-        // of them.
+        // If there is a gap between the end of the file and the start of the tail, many entries were written
+        // to files after the read, so the fetch is far behind.
         let is_behind = partition.files.is_in_older_segment(item.offset)
             || rest.is_some_and(|rest| rest.end < tail.first_offset());
         if is_behind && read_bytes > 0 {

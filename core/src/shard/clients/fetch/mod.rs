@@ -105,8 +105,8 @@ impl ClientRequests {
         if !context.serves() {
             return self.refuse_fetch(context, call, &slice);
         }
-        // Allow half of the remaining fetch memory, so that every fetch gets some. The first batch is always
-        // returned.
+        // A fetch may use half of the remaining fetch memory, so that some is always left for the next fetch.
+        // The first batch is returned regardless of this limit.
         let allowance = context.limits.fetch_bytes_max.saturating_sub(self.fetch_bytes) / 2;
         slice.max_bytes = slice.max_bytes.min(u32::try_from(allowance.max(1)).unwrap_or(u32::MAX));
         slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
@@ -171,9 +171,9 @@ impl ClientRequests {
         self.decide_fetch(context, number);
     }
 
-    /// Returns the Raft groups where the fetch offset is beyond the log end and this leader lacks quorum
-    /// contact. A newer leader may have a longer log, and OFFSET_OUT_OF_RANGE would make a client that read
-    /// from it reset its position (core/docs/safety.md, rule 23).
+    /// Returns the Raft groups for which the fetch offset is beyond the log end while this leader lacks
+    /// quorum contact. The client may have read higher offsets from a newer leader, and OFFSET_OUT_OF_RANGE
+    /// would make it reset its position (core/docs/safety.md, rule 23).
     fn beyond_what_is_sure(
         &self,
         context: &ShardContext,
@@ -268,8 +268,9 @@ impl ClientRequests {
         source
     }
 
-    /// Returns an in-sync replica in the client's rack that has the offset, if this node is in another rack
-    /// and the rack-aware replica selector is enabled.
+    /// Returns an in-sync replica in the client's rack from which the client should fetch this offset.
+    /// Returns `None` if this node is in the client's rack itself, or the rack-aware replica selector is
+    /// disabled.
     fn replica_near(
         &self,
         context: &ShardContext,
@@ -414,8 +415,8 @@ impl ClientRequests {
         let Some(mut pending) = self.fetches.remove(&fetch) else { return };
         self.fetch_calls.remove(&pending.call);
         self.fetch_bytes -= pending.held_bytes;
-        // ORDER: filter the aborted transactions only now. Earlier, a read in flight could still return
-        // records that need them.
+        // ORDER: filter the list of aborted transactions only when all reads have completed. A read in flight
+        // could still return records that belong to those transactions.
         pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
         for place in &pending.skipped {
             let (item, outcome) = (&pending.slice.items[*place], &mut pending.outcomes[*place]);
@@ -496,7 +497,8 @@ impl ClientRequests {
         }
     }
 
-    /// Reads one item again. Takes and returns the bytes that the whole fetch holds or is reading.
+    /// Reads one item again. `bytes` is the total that the whole fetch holds or is reading. Returns the
+    /// updated total.
     fn read_item_again(
         &mut self,
         context: &mut ShardContext,

@@ -1,9 +1,10 @@
-//! Hides the batches that compaction has emptied from consumers. Does no I/O.
+//! Hides empty batches from consumers. A batch becomes empty when compaction removes all its records. Does no
+//! I/O.
 //!
-//! The partition log needs these batches for its Raft indexes and producer state, and has far more of them
-//! than a Kafka log. kafka-go panics on two in a row, and kafkajs and older sarama stall on a response that
-//! contains nothing else. A fetch therefore keeps reading until it has a record, and consumers see gaps in
-//! the offsets, as they do in Kafka.
+//! The partition log keeps these batches for its Raft indexes and producer state, and has far more of them
+//! than a Kafka log. kafka-go panics on two empty batches in a row, and kafkajs and older sarama stall on a
+//! response that contains only empty batches. A fetch therefore keeps reading until it has a record, and
+//! consumers see gaps in the offsets, as they do in Kafka.
 //!
 //! Invariant: a response contains an empty batch only as the [`end_marker`] of a fetch that found no record.
 
@@ -14,8 +15,8 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 use crate::shard::message::FetchItem;
 use crate::shard::partition::Partition;
 
-/// Removes hidden batches from `batches`, which has one batch in each element. If that leaves none, returns the
-/// offset after them.
+/// Removes the hidden batches from `batches`, in which each element is one batch. If all were removed,
+/// returns the offset that follows the last one.
 pub(super) fn hide_empty(batches: &mut Vec<Bytes>, from: KafkaOffset) -> Option<KafkaOffset> {
     let mut next = None;
     batches.retain(|batch| {
@@ -34,8 +35,9 @@ pub(super) fn skip_to(item: &mut FetchItem, offset: KafkaOffset) {
 }
 
 /// Returns one empty batch that ends at `end`, so that a consumer's position reaches the end offset even
-/// though the last records were removed. Kafka's log cleaner keeps one for the same reason. The batch spans a
-/// single offset, because older sarama advances by one.
+/// though the last records were removed. Kafka's log cleaner keeps such a batch for the same reason. The
+/// batch spans a single offset, because older sarama advances its position by only one offset after an empty
+/// batch.
 pub(super) fn end_marker(partition: &Partition, end: KafkaOffset) -> Option<Bytes> {
     let last = end.plus(-1);
     Some(removed::in_place_of(last, end, partition.epochs.epoch_at(last)?))
