@@ -59,7 +59,9 @@ pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
         Mode::RoundTrip => sent_and_received(options, partitions, live),
         Mode::EndToEnd => end_to_end(options, partitions, live),
         Mode::Backlog => backlog(options, partitions, live),
-        Mode::Topics | Mode::Scenario => unreachable!("topics mode and scenario mode do not use the run's topic"),
+        Mode::Topics | Mode::Scenario => {
+            unreachable!("topics mode and scenario mode do not use the run's topic")
+        }
     };
     if options.delete_topic_after
         && let Err(error) = topic::delete(options)

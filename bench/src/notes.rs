@@ -111,7 +111,10 @@ mod tests {
             assert!(text.ends_with("raise --concurrency above 100, or lower --linger-ms"), "{text}");
             assert!(!text.contains('\n'));
         }
-        assert!(after_it.starts_with("behind schedule: reached 12000 of 20000 messages per second"), "{after_it}");
+        assert!(
+            after_it.starts_with("behind schedule: reached 12000 of 20000 messages per second"),
+            "{after_it}"
+        );
         assert!(after_a_second(line, 19_900).is_empty());
     }
 

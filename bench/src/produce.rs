@@ -128,7 +128,8 @@ impl Client {
     fn give_up(&mut self, timeout: Duration) {
         let (count, now_ns) = (self.outstanding_count(), self.run.clock.now_ns());
         (0..count).for_each(|_| self.recorder.fail(now_ns));
-        self.errors.insert(format!("some messages were neither acknowledged nor rejected within {timeout:?}"));
+        self.errors
+            .insert(format!("some messages were neither acknowledged nor rejected within {timeout:?}"));
     }
 
     /// Returns whether sending has ended.
@@ -272,7 +273,9 @@ fn receive_deliveries(
 }
 
 fn with_client<T>(act: impl FnOnce(&mut Client) -> T) -> T {
-    CLIENT.with_borrow_mut(|client| act(client.as_mut().expect("the client is set for the lifetime of the thread")))
+    CLIENT.with_borrow_mut(|client| {
+        act(client.as_mut().expect("the client is set for the lifetime of the thread"))
+    })
 }
 
 #[cfg(test)]

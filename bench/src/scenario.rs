@@ -111,7 +111,10 @@ fn flag(key: &str, value: &Value) -> Result<Option<OsString>> {
     let known = command.get_arguments().find(|argument| argument.get_long() == Some(key));
     let Some(argument) = known else { bail!("unknown flag `{key}`: keys are the long names of the flags") };
     let of_the_whole = OF_THE_WHOLE.contains(&argument.get_id().as_str());
-    ensure!(!of_the_whole || key == "mode", "`{key}` cannot be set in a scenario file: pass it on the command line");
+    ensure!(
+        !of_the_whole || key == "mode",
+        "`{key}` cannot be set in a scenario file: pass it on the command line"
+    );
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Integer(number) => number.to_string(),

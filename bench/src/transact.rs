@@ -106,7 +106,9 @@ pub fn start(options: &Options, run: &Arc<Run>, size: usize, part: Part) -> Resu
         let preparing: Vec<_> = (0..options.clients).map(prepare).collect();
         preparing
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|_| unreachable!("a panic in any thread aborts the process")))
+            .map(|thread| {
+                thread.join().unwrap_or_else(|_| unreachable!("a panic in any thread aborts the process"))
+            })
             .collect()
     });
     let producers: Vec<Prepared> = producers.into_iter().collect::<Result<_>>()?;

@@ -259,8 +259,7 @@ fn warns_of_too_few_tasks_for_the_linger_time() {
     let path = directory.path().join("run.json");
     let line = format!("-c 2 --linger-ms 50 --rate-limit 2000 -d 1s --json-output {}", path.display());
     let output = command(&cluster.bootstrap_servers(), &line).output().unwrap();
-    let advice =
-        "with 2 task(s) and --linger-ms 50, the maximum is 40 messages per second; raise --concurrency \
+    let advice = "with 2 task(s) and --linger-ms 50, the maximum is 40 messages per second; raise --concurrency \
          above 100";
     for text in [&output.stderr, &output.stdout, &std::fs::read(&path).unwrap()] {
         assert!(String::from_utf8_lossy(text).contains(advice), "{output:?}");

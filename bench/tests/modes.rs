@@ -102,10 +102,7 @@ fn rate_limit_and_message_count_are_respected() {
     assert!((500..=600).contains(&answered), "{rated}");
     // A single task cannot reach this rate, and the summary reports that.
     let behind = bench(&cluster, "-t t -c 1 -d 1s -w 0 --rate-limit 1000000");
-    assert!(
-        String::from_utf8_lossy(&behind.stdout).contains("of 1000000 messages per second"),
-        "{behind:?}"
-    );
+    assert!(String::from_utf8_lossy(&behind.stdout).contains("of 1000000 messages per second"), "{behind:?}");
     let counted = bench(&cluster, &format!("-t t -c 8 -d 60s -w 0s -n 100 --json-output {}", path.display()));
     assert!(counted.status.success(), "{counted:?}");
     assert_eq!(json(&path)["messages"], 100);

@@ -144,7 +144,11 @@ impl Nodes {
             if text.contains(said) {
                 return output.status.code();
             }
-            assert!(begun.elapsed() < PATIENCE, "expected '{said}' in the output, but got {output:?}\n{}", self.logs());
+            assert!(
+                begun.elapsed() < PATIENCE,
+                "expected '{said}' in the output, but got {output:?}\n{}",
+                self.logs()
+            );
             sleep(Duration::from_millis(50));
         }
     }
@@ -251,7 +255,11 @@ fn commands_on_a_single_node() {
     let unreachable = nodes.cluster(1, &["health"]);
     assert_eq!(unreachable.status.code(), Some(3), "{unreachable:?}");
     let unconfirmed = nodes.cluster(1, &recover[..4]);
-    assert_eq!(unconfirmed.status.code(), Some(1), "recover must fail without the confirmation phrase: {unconfirmed:?}");
+    assert_eq!(
+        unconfirmed.status.code(),
+        Some(1),
+        "recover must fail without the confirmation phrase: {unconfirmed:?}"
+    );
     assert!(nodes.done(1, &recover).contains("is now the only node, with 3 partition(s)"));
     nodes.start_node(1);
     nodes.wait_until_healthy(1);
@@ -309,7 +317,11 @@ fn one_of_three_nodes_is_drained_removed_and_added_again() {
     nodes.wait_until_healthy(2);
     let all = nodes.status(3);
     assert_eq!((1..=3).map(|node| holds(&all, node)).sum::<u64>(), 12);
-    assert_eq!(nodes.cluster(1, &["remove", "3"]).status.code(), Some(1), "a node that has replicas must not be removed");
+    assert_eq!(
+        nodes.cluster(1, &["remove", "3"]).status.code(),
+        Some(1),
+        "a node that has replicas must not be removed"
+    );
 
     nodes.done(1, &["drain", "3"]);
     assert_eq!(holds(&nodes.status(1), 3), 0);

@@ -120,7 +120,7 @@ fn a_flipped_bit_in_the_wal_takes_one_partition_offline_until_it_is_repaired() {
     let (code, report, error) = repair(&dir, &["--accept-loss"]);
     assert_eq!(code, 0, "{report}{error}");
     let (code, report, _) = repair(&dir, &[]);
-    assert!(code == 0 && report.contains("No damage"), "{report}");
+    assert!(code == 0 && report.contains("No corruption"), "{report}");
     let server = Server::start(&dir);
     let mut client = server.client();
     assert_serves(&mut client, 0, 12);
@@ -134,7 +134,11 @@ fn a_flipped_bit_in_the_wal_takes_one_partition_offline_until_it_is_repaired() {
     );
     assert_eq!(client.produce("orders", 0, &value(0, 12)), (NONE, 12));
     let fetched = client.fetch("orders", 0, 13, epoch);
-    assert_eq!(fetched.diverging, Some((epoch, 12)), "the fetch must report divergence, because offset 12 holds a different record after the repair");
+    assert_eq!(
+        fetched.diverging,
+        Some((epoch, 12)),
+        "the fetch must report divergence, because offset 12 holds a different record after the repair"
+    );
     server.stop();
     let server = Server::start(&dir);
     assert_serves(&mut server.client(), 0, 13);
@@ -159,7 +163,7 @@ fn records_in_partition_files_survive_wal_corruption() {
     assert_offline(&mut server.client(), 0);
     server.stop();
     let (code, report, _) = repair(&dir, &["--accept-loss"]);
-    assert!(code == 0 && report.contains("offsets 0..20") && report.contains("none known"), "{report}");
+    assert!(code == 0 && report.contains("offsets 0..20") && report.contains("no known offsets"), "{report}");
     let server = Server::start(&dir);
     assert_serves(&mut server.client(), 0, 20);
     server.stop();

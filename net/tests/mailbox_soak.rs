@@ -169,7 +169,11 @@ fn two_million_round_trips_none_lost() {
         let parallel = soak(runtime, together / share, 64);
         tell(runtime, "64 at a time", parallel);
         if strict {
-            assert_eq!(single.late + parallel.late, 0, "round trips took longer than 20 ms on an idle machine");
+            assert_eq!(
+                single.late + parallel.late,
+                0,
+                "round trips took longer than 20 ms on an idle machine"
+            );
         }
     }
 }

@@ -49,7 +49,9 @@ pub enum LoadError {
     #[error("group {0}: the recovered configuration is unusable: {1}")]
     Configuration(RaftGroupId, &'static str),
     /// Entries are missing between the files and the WAL.
-    #[error("group {group}: entries {after} to {found} are missing between the partition files and the WAL")]
+    #[error(
+        "group {group}: entries are missing: the partition files end at index {after}, but the WAL continues at {found}"
+    )]
     Gap {
         /// The group.
         group: RaftGroupId,

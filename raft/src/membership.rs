@@ -120,7 +120,10 @@ mod tests {
                 Step::Reached => break,
                 Step::Wait => panic!("there is nothing to wait for"),
             }
-            assert!(voters.len() >= 3, "the group must never have fewer voters than at the start: {voters:?}");
+            assert!(
+                voters.len() >= 3,
+                "the group must never have fewer voters than at the start: {voters:?}"
+            );
             steps += 1;
             assert!(steps < 20);
         }
@@ -192,6 +195,10 @@ mod tests {
         let whole = ConfState::from((vec![1, 2], vec![]));
         assert_eq!(next_step(&whole, &target, &members(true, 0)), Step::Wait);
         let other = Step::Change(MemberChange::AddLearner(PeerId(4)));
-        assert_eq!(next_step(&half, &target, &members(false, 4)), other, "the first missing peer that may start catching up is added");
+        assert_eq!(
+            next_step(&half, &target, &members(false, 4)),
+            other,
+            "the first missing peer that may start catching up is added"
+        );
     }
 }

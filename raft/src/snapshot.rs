@@ -99,7 +99,9 @@ pub(crate) fn configuration_fault(state: &ConfState) -> Option<&'static str> {
         return Some("a learner is also a voter");
     }
     if learners_next.iter().any(|id| voters.contains(id) || !outgoing.contains(id)) {
-        return Some("a member of learners_next is still a voter, or is not a voter of the outgoing configuration");
+        return Some(
+            "a member of learners_next is still a voter, or is not a voter of the outgoing configuration",
+        );
     }
     if outgoing.is_empty() && state.auto_leave {
         return Some("auto_leave is set, but the configuration is not joint");

@@ -136,7 +136,10 @@ pub fn produced_batch(data: &[u8]) {
     if let Ok(info) = accepted
         && info.compression() == Ok(Compression::None)
     {
-        assert_eq!(count as i32, info.record_count, "all records of an uncompressed batch must be validated before it is accepted");
+        assert_eq!(
+            count as i32, info.record_count,
+            "all records of an uncompressed batch must be validated before it is accepted"
+        );
     }
 }
 

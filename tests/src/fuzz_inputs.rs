@@ -118,7 +118,8 @@ fn compressed(codec: Compression) -> Vec<u8> {
     let mut output = bytes::BytesMut::from(&[codec as u8][..]);
     if codec != Compression::None {
         let input: Vec<u8> = (0..2_000_u32).map(|number| (number / 9) as u8).collect();
-        compress_into(codec, &CompressionLevels::default(), &input, &mut output).expect("compression succeeds");
+        compress_into(codec, &CompressionLevels::default(), &input, &mut output)
+            .expect("compression succeeds");
     }
     output.to_vec()
 }

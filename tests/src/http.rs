@@ -36,7 +36,8 @@ pub fn ask(address: &str, method: &str, path: &str, body: &str, patience: Durati
     stream.write_all((request + "\r\n" + body).as_bytes())?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
-    let (head, body) = text.split_once("\r\n\r\n").context("the HTTP response has no blank line after its headers")?;
+    let (head, body) =
+        text.split_once("\r\n\r\n").context("the HTTP response has no blank line after its headers")?;
     let status = head.split_whitespace().nth(1).and_then(|code| code.parse().ok());
     let status = status.with_context(|| format!("no status code in the HTTP response {head}"))?;
     ensure!(!head.to_lowercase().contains("chunked"), "chunked HTTP responses are not supported");

@@ -25,8 +25,8 @@ pub fn free_port() -> u16 {
     let (first, last) = port_range();
     let count = last - first + 1;
     // Each process starts at a different port, and its threads share one counter.
-    let start =
-        u16::try_from(u64::from(std::process::id()) * 97 % u64::from(count)).expect("the remainder is below the port count");
+    let start = u16::try_from(u64::from(std::process::id()) * 97 % u64::from(count))
+        .expect("the remainder is below the port count");
     for _ in 0..count {
         let step = NEXT_PORT.fetch_add(1, Ordering::Relaxed) % count;
         let port = first + (start + step) % count;

@@ -371,6 +371,9 @@ mod tests {
         }
         drop((listener, accepted));
         assert!(matches!(stream.read(&mut [0; 1]), Ok(0)), "the connection must close when the node dies");
-        assert!(TcpStream::connect(("127.0.0.1", front)).is_err(), "the proxy of a dead node must refuse connections");
+        assert!(
+            TcpStream::connect(("127.0.0.1", front)).is_err(),
+            "the proxy of a dead node must refuse connections"
+        );
     }
 }

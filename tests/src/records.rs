@@ -90,7 +90,11 @@ pub fn read_from(
         if offset >= answer.high_watermark {
             return Ok(records);
         }
-        ensure!(!bytes.is_empty(), "the fetch at offset {offset} returned no records, although the high watermark is {}", answer.high_watermark);
+        ensure!(
+            !bytes.is_empty(),
+            "the fetch at offset {offset} returned no records, although the high watermark is {}",
+            answer.high_watermark
+        );
     }
 }
 

@@ -37,7 +37,8 @@ pub fn open(commit: &str, directory: &Path) -> Broker {
 pub fn keep(commit: &str, mut broker: Broker) {
     broker.kill();
     let data = broker.data_dir();
-    let (parent, name) = (data.parent().expect("the data directory has a parent"), data.file_name().expect("a name"));
+    let (parent, name) =
+        (data.parent().expect("the data directory has a parent"), data.file_name().expect("a name"));
     let rename = format!("s/^{}/{NAME}/", name.to_string_lossy());
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(archive(commit)).arg("--transform").arg(rename).arg("-C").arg(parent).arg(name);

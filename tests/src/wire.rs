@@ -103,7 +103,8 @@ impl Connection {
     pub fn receive(&mut self) -> Result<BytesMut> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length)?;
-        let length = usize::try_from(i32::from_be_bytes(length)).context("the response has a negative length")?;
+        let length =
+            usize::try_from(i32::from_be_bytes(length)).context("the response has a negative length")?;
         ensure!(length <= ANSWER_BYTES_MAX, "a response of {length} bytes is too large");
         let mut frame = BytesMut::zeroed(length);
         self.stream.read_exact(&mut frame)?;
@@ -131,7 +132,10 @@ impl Connection {
     fn answer(&mut self, header: &RequestHeader) -> Result<FrameReader> {
         let mut reader = FrameReader::new(self.receive()?, false);
         let correlation_id = header.decode_response_header(&mut reader)?;
-        ensure!(correlation_id == header.correlation_id, "the response's correlation id does not match the request's");
+        ensure!(
+            correlation_id == header.correlation_id,
+            "the response's correlation id does not match the request's"
+        );
         Ok(reader)
     }
 
@@ -149,7 +153,8 @@ impl Connection {
         let (header, mut writer) = (self.header(api, version), chronik_net::codec::Writer::new(false, 256));
         header.encode(&mut writer);
         request.write(&mut writer, version);
-        self.send_raw(&writer.finish().expect("the request can be encoded").to_contiguous()).expect("the request can be sent");
+        self.send_raw(&writer.finish().expect("the request can be encoded").to_contiguous())
+            .expect("the request can be sent");
         header
     }
 

@@ -48,7 +48,10 @@ fn refuses(broker: &mut Broker, hints: &[&str]) {
     let said = &log[said_before..];
     assert!(!status.success(), "the broker must exit with a failure status:\n{said}");
     let line = said.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
-    assert!(hints.iter().any(|hint| line.contains(hint)), "the error line must contain one of {hints:?}:\n{said}");
+    assert!(
+        hints.iter().any(|hint| line.contains(hint)),
+        "the error line must contain one of {hints:?}:\n{said}"
+    );
     report(line);
 }
 
@@ -132,7 +135,10 @@ fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     produce(&broker, "full", 0..10);
     let log = broker.data_dir().join("wal/0");
     let flags = Command::new("lsattr").arg("-d").arg(&log).output().expect("lsattr starts");
-    assert!(String::from_utf8_lossy(&flags.stdout).contains('C'), "the WAL directory must have the no-copy-on-write flag: {flags:?}");
+    assert!(
+        String::from_utf8_lossy(&flags.stdout).contains('C'),
+        "the WAL directory must have the no-copy-on-write flag: {flags:?}"
+    );
     // A no-copy-on-write file can share blocks only with other such files.
     let copy = disk.path().join("copy");
     std::fs::create_dir(&copy).expect("a directory for the copy");
@@ -290,7 +296,10 @@ fn forbidden_io_uring_fails_if_requested_and_otherwise_falls_back_to_epoll() {
     let broker = Broker::prepare("ring-forbidden", asked);
     let status = start(&broker).wait(REFUSAL_TIMEOUT);
     let said = broker.log();
-    assert!(status.is_some_and(|status| !status.success()), "the broker must exit with a failure status:\n{said}");
+    assert!(
+        status.is_some_and(|status| !status.success()),
+        "the broker must exit with a failure status:\n{said}"
+    );
     let line = said.lines().find(|line| line.starts_with("chronik-server: ")).unwrap_or_default();
     assert!(line.contains("io_uring"), "the error line must mention io_uring:\n{said}");
     assert!(!said.contains("panicked at"), "the broker must not panic:\n{said}");
@@ -298,7 +307,9 @@ fn forbidden_io_uring_fails_if_requested_and_otherwise_falls_back_to_epoll() {
 
     let broker = Broker::prepare("no-io-uring", Options::default());
     let mut process = start(&broker);
-    eventually("the broker accepts connections", REFUSAL_TIMEOUT, || Connection::try_open(&broker.address()).is_ok());
+    eventually("the broker accepts connections", REFUSAL_TIMEOUT, || {
+        Connection::try_open(&broker.address()).is_ok()
+    });
     produce(&broker, "without", 0..200);
     assert_eq!(read_all(&mut broker.connect(), "without", 0).expect("the partition can be read").len(), 200);
     process.signal(libc::SIGTERM);

@@ -58,7 +58,10 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
             .collect();
         let has_few = |log: &Arc<Mutex<Acknowledged>>| log.lock().expect("no poison").len() < before_kills;
         while acknowledged.iter().any(has_few) {
-            assert!(!producers.iter().any(JoinHandle::is_finished), "no producer may lose its connection before the kill");
+            assert!(
+                !producers.iter().any(JoinHandle::is_finished),
+                "no producer may lose its connection before the kill"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
         std::thread::sleep(Duration::from_millis(60 + 23 * kill));
@@ -78,7 +81,9 @@ fn acknowledged_survive(name: &str, topics: &[&str], value_bytes: usize, kills: 
     assert!(!is_large || placed > 1, "large batches were written directly to their partition files");
     let total: usize = acknowledged.iter().map(|log| log.lock().expect("no poison").len()).sum();
     assert!(total > 1000, "only {total} records were acknowledged, too few for a meaningful test");
-    report(&format!("{total} acknowledged records over {kills} kills; the slowest restart took {restart_longest:?}"));
+    report(&format!(
+        "{total} acknowledged records over {kills} kills; the slowest restart took {restart_longest:?}"
+    ));
 }
 
 /// Returns whether a WAL contains references to directly written batches.
@@ -121,11 +126,17 @@ fn check_acknowledged(topic: &str, read: &[ReadRecord], acknowledged: &[(i64, u6
         .map(|record| {
             let (value, rest) = record.value.split_first_chunk::<8>().expect("eight bytes");
             let value = u64::from_be_bytes(*value);
-            assert!(rest.iter().all(|byte| *byte == value as u8), "{topic}: a stored value differs from the value that was sent");
+            assert!(
+                rest.iter().all(|byte| *byte == value as u8),
+                "{topic}: a stored value differs from the value that was sent"
+            );
             value
         })
         .collect();
-    assert!(values.windows(2).all(|pair| pair[0] < pair[1]), "{topic}: the values must be in order and without duplicates");
+    assert!(
+        values.windows(2).all(|pair| pair[0] < pair[1]),
+        "{topic}: the values must be in order and without duplicates"
+    );
     for (offset, value) in acknowledged {
         let at = usize::try_from(*offset).expect("offsets are not negative");
         assert_eq!(values.get(at), Some(value), "{topic}: acknowledged record at offset {offset}");
@@ -186,8 +197,10 @@ fn idempotent_producer_through_kills(name: &str, mut command: Command) {
     reader.join().expect("the reader ends");
     let lines = lines.lock().expect("no poison");
     assert!(status.success(), "{name} exited with {status}: {:?}", lines.last());
-    let sent =
-        lines.iter().find_map(|line| line.strip_prefix("sent ")).expect("the producer prints the number of records that it sent");
+    let sent = lines
+        .iter()
+        .find_map(|line| line.strip_prefix("sent "))
+        .expect("the producer prints the number of records that it sent");
     let sent: usize = sent.parse().expect("a number");
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     let values: Vec<String> =

@@ -28,7 +28,8 @@ fn nothing_is_lost_through_kills_pauses_and_cuts() {
     let _machine = lock::alone();
     let seconds = number("CHRONIK_CHAOS_SECONDS").unwrap_or(60);
     let fresh = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is past 1970").as_millis();
-    let seed = number("CHRONIK_CHAOS_SEED").unwrap_or(u64::try_from(fresh).expect("the time in milliseconds fits in a u64"));
+    let seed = number("CHRONIK_CHAOS_SEED")
+        .unwrap_or(u64::try_from(fresh).expect("the time in milliseconds fits in a u64"));
     report(&format!("CHRONIK_CHAOS_SEED={seed} CHRONIK_CHAOS_SECONDS={seconds}"));
     let mut cluster = Cluster::start_with("chaos", Options::default().cuts().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, PARTITIONS, &[]);

@@ -78,9 +78,14 @@ fn clients_keep_working_while_nodes_restart() {
             .collect();
         let restarts = restart_while(&mut cluster, through, || !running.iter().all(JoinHandle::is_finished));
         let failed = running.into_iter().filter_map(|client| client.join().err()).count();
-        assert_eq!(failed, 0, "clients that bootstrapped from node {through} failed during {restarts} restarts of the other \
-             nodes");
-        report(&format!("round {turn}: bootstrapped from node {through}, {restarts} restarts of the other nodes"));
+        assert_eq!(
+            failed, 0,
+            "clients that bootstrapped from node {through} failed during {restarts} restarts of the other \
+             nodes"
+        );
+        report(&format!(
+            "round {turn}: bootstrapped from node {through}, {restarts} restarts of the other nodes"
+        ));
     }
 }
 

@@ -136,7 +136,9 @@ fn all_three_killed_at_once_come_back_with_everything() {
         }
         let formed = cluster.wait_formed(FORM_TIMEOUT);
         let progress = load.wait_progress("all were killed", PROGRESS_RECORDS, RECOVERY_TIMEOUT);
-        report(&format!("the cluster formed {formed:?} after the restart, and acknowledged records {progress:?} later"));
+        report(&format!(
+            "the cluster formed {formed:?} after the restart, and acknowledged records {progress:?} later"
+        ));
     }
     finish(&cluster, load).assert_clean(300);
 }

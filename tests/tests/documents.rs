@@ -46,7 +46,8 @@ fn every_link_resolves() {
                 (false, _) => false,
                 (true, anchor) => {
                     let path = target.canonicalize().expect("the link target exists");
-                    let path = path.strip_prefix(paths::repository().canonicalize().expect("the repository exists"));
+                    let path =
+                        path.strip_prefix(paths::repository().canonicalize().expect("the repository exists"));
                     let path = path.expect("within the repository").to_string_lossy().into_owned();
                     Page::at(&path).anchors().iter().any(|name| name == anchor)
                 }

@@ -75,7 +75,10 @@ fn streams_count_each_record_once_while_all_are_killed() {
     input.write_all(b"stop\n").expect("the producer can be told to stop");
     let status = feeder.wait(Duration::from_secs(60)).expect("the producer stops when told to");
     assert!(status.success(), "the producer exited with {status}");
-    let sent = sent.join().expect("the reader ends").expect("the producer prints the number of records that it sent");
+    let sent = sent
+        .join()
+        .expect("the reader ends")
+        .expect("the producer prints the number of records that it sent");
     assert!(sent > 10_000, "only {sent} numbers were sent, too few for a meaningful test");
     for protocol in PROTOCOLS {
         run(protocol, program(&cluster, "counted").args([&sent.to_string(), protocol]));

@@ -47,7 +47,9 @@ fn thirty_two_idle_shards_are_small_also_after_restarts() {
         eventually("the data directory is small", TIMEOUT, || used_mib(&broker.data_dir()) <= 286);
         let (disk, memory) = (used_mib(&broker.data_dir()), broker.process().resident_bytes() >> 20);
         let own_memory = status_kib(broker.process().id(), "RssAnon") >> 10;
-        report(&format!("{disk} MiB on disk, {memory} MiB resident, {own_memory} MiB resident excluding the binary"));
+        report(&format!(
+            "{disk} MiB on disk, {memory} MiB resident, {own_memory} MiB resident excluding the binary"
+        ));
         // Exclude the binary, which is several times larger in a debug build than in a release build.
         assert!(own_memory <= 80, "the idle node uses {own_memory} MiB of anonymous memory");
         broker.stop_cleanly();
@@ -87,7 +89,8 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     let broker = Broker::prepare("small-memory", options);
     let mut start = broker.command();
     limit.iter().for_each(|limit| limit.apply(&mut start));
-    let mut server = Process::start("chronik-server", &mut start, &broker.log_path()).expect("chronik-server starts");
+    let mut server =
+        Process::start("chronik-server", &mut start, &broker.log_path()).expect("chronik-server starts");
     let (address, admin) = (broker.address(), broker.admin_address());
     eventually("the node accepts connections", TIMEOUT, || Connection::try_open(&address).is_ok());
     assert!(broker.log().contains("memory_mib=512"), "{}", broker.log());
@@ -95,7 +98,8 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     let own_mib = |server: &Process| status_kib(server.id(), "RssAnon") >> 10;
     let at_first = own_mib(&server);
 
-    let idle: Vec<_> = (0..10_000).map(|_| TcpStream::connect(&address).expect("the connection is accepted")).collect();
+    let idle: Vec<_> =
+        (0..10_000).map(|_| TcpStream::connect(&address).expect("the connection is accepted")).collect();
     eventually("all connections are open", TIMEOUT, || metric(&admin, "chronik_connections ") >= 10_000.0);
     let with_connections = own_mib(&server);
     let directory = paths::scratch("small-memory-load");
@@ -115,7 +119,11 @@ fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consu
     }
     let produced = bench_run::end(producers, &directory).succeeded();
     peak = peak.max(own_mib(&server));
-    assert!(server.exited().is_none() && peak < 400, "the node exited or used too much memory (peak: {peak} MiB):\n{}", broker.log_tail());
+    assert!(
+        server.exited().is_none() && peak < 400,
+        "the node exited or used too much memory (peak: {peak} MiB):\n{}",
+        broker.log_tail()
+    );
     let closed = || metric(&admin, "chronik_limit_hits_total{limit=\"response_memory\"");
     eventually("stalled consumers are disconnected", TIMEOUT, || closed() > 0.0);
     command(&broker, "consume load --partition 0 --from beginning --count 600 --format %k --delimiter=");
@@ -214,7 +222,10 @@ fn deleting_part_of_the_records_frees_every_full_disk() {
     let of_node = |cluster: &Cluster, id, series: &str| metric(&cluster.admin_address(id), series);
     let ends =
         [1, 2].map(|id| of_node(&cluster, id, "chronik_partition_log_end_offset{topic=\"full\"") as i64);
-    assert!(ends[0] < end && ends[1] == end, "the followers' log end offsets are {ends:?}, and the leader's is {end}");
+    assert!(
+        ends[0] < end && ends[1] == end,
+        "the followers' log end offsets are {ends:?}, and the leader's is {end}"
+    );
     assert!(of_node(&cluster, 3, "chronik_limit_hits_total{limit=\"disk_space\"") > 0.0);
     assert!(cluster.log(1).contains("free disk space has reached disk_reserve"), "{}", cluster.log(1));
 

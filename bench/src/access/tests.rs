@@ -78,7 +78,9 @@ fn flags_override_the_file_and_file_errors_name_the_line() {
     std::fs::write(&path, text).unwrap();
     assert_eq!(bootstrap_servers(&path).unwrap().as_deref(), Some("a:1,b:2"));
     let found = access(&format!("{file} -X sasl.password=pen\\cil:1")).unwrap();
-    let Some(ClientLogin::Password { user, password, .. }) = found.login() else { panic!("no credentials were configured") };
+    let Some(ClientLogin::Password { user, password, .. }) = found.login() else {
+        panic!("no credentials were configured")
+    };
     assert_eq!((&**user, &**password), ("alice", "pen\\cil:1"));
 
     assert!(refusal(&format!("{file} -X sasl.mechanism=GSSAPI")).starts_with("-X "));

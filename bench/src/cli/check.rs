@@ -26,7 +26,10 @@ impl Options {
             );
         }
         if self.rate_limit.is_some() && matches!(self.mode, Mode::Consume | Mode::Topics) {
-            anyhow::bail!("--rate-limit is not supported in {} mode, which has no send schedule", self.mode.name());
+            anyhow::bail!(
+                "--rate-limit is not supported in {} mode, which has no send schedule",
+                self.mode.name()
+            );
         }
         let has_followers = matches!(self.mode, Mode::EndToEnd | Mode::Backlog | Mode::Scenario);
         if self.consumers.is_some() && !has_followers {

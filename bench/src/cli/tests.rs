@@ -155,7 +155,10 @@ fn the_manual_lists_the_flags() {
         std::fs::write(path, format!("{before}{begin}{table}{end}{after}")).unwrap();
         return;
     }
-    assert_eq!(shown, table, "run `UPDATE_DOCS=1 cargo test -p chronik-bench the_manual` to regenerate the table");
+    assert_eq!(
+        shown, table,
+        "run `UPDATE_DOCS=1 cargo test -p chronik-bench the_manual` to regenerate the table"
+    );
 }
 
 #[test]

@@ -115,7 +115,11 @@ impl Plot {
     }
 
     fn drawing(&self) -> Markup {
-        let label = format!("{}. Use the arrow keys to move through the chart's {} points.", self.title, self.points.len());
+        let label = format!(
+            "{}. Use the arrow keys to move through the chart's {} points.",
+            self.title,
+            self.points.len()
+        );
         html! {
             svg.dense[self.points.len() > DENSE] viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" aria-label=(label) tabindex="0" {
                 (self.shade())
@@ -285,7 +289,11 @@ mod tests {
     fn all_text_is_escaped() {
         let text = plot(vec![Some(1.0), Some(2.0)]).figure("nothing").into_string();
         assert!(!text.contains("<b>") && !text.contains("<i>") && !text.contains("<0>"), "{text}");
-        assert_eq!(text.matches("</script>").count(), 1, "only the page's own closing script tag may be unescaped: {text}");
+        assert_eq!(
+            text.matches("</script>").count(),
+            1,
+            "only the page's own closing script tag may be unescaped: {text}"
+        );
         assert!(text.contains("a &amp; b") && text.contains("\\u003c/script"), "{text}");
     }
 

@@ -25,7 +25,10 @@ pub fn render(report: &Report) -> String {
         let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
         let [all, own, peak] =
             [broker.resident_bytes, broker.anonymous_bytes, broker.resident_peak_bytes].map(mebibytes);
-        rows.push(("broker memory", format!("{all:.0} MiB resident, {own:.0} MiB anonymous, {peak:.0} MiB peak")));
+        rows.push((
+            "broker memory",
+            format!("{all:.0} MiB resident, {own:.0} MiB anonymous, {peak:.0} MiB peak"),
+        ));
     }
     if let Some(version) = &report.broker_version {
         let file_system = report.broker_file_system.as_deref().unwrap_or("an unknown file system");
@@ -127,7 +130,7 @@ pub fn settings(report: &Report, rows: &mut Vec<(&str, String)>) {
 fn results<'a>(report: &'a Report, rows: &mut Vec<(&'a str, String)>) {
     let what = match report.settings.mode {
         Mode::Topics => "topics created",
-        Mode::Metadata | Mode::Connections => "answers",
+        Mode::Metadata | Mode::Connections => "responses",
         Mode::Handshakes => "connections",
         _ => "messages",
     };

@@ -211,8 +211,10 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
          be rare.",
     );
     by_shard(families, view, |metrics| &metrics.safety_wakes);
-    families
-        .gauge("chronik_shard_timer_late_seconds_max", "Longest time by which the shard's periodic timer has fired late since startup.");
+    families.gauge(
+        "chronik_shard_timer_late_seconds_max",
+        "Longest time by which the shard's periodic timer has fired late since startup.",
+    );
     seconds_by_shard(families, view, |metrics| &metrics.safety_late_us);
     families.counter(
         "chronik_shard_pauses_total",
@@ -245,7 +247,10 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
     by_answer(families, answers, |totals| totals.stalled as u64);
     families.gauge("chronik_fetch_waiting", "Fetch requests waiting for records or for a file read.");
     by_answer(families, answers, |totals| totals.fetches as u64);
-    families.gauge("chronik_file_jobs", "File operations that are queued for helper threads or are running on them.");
+    families.gauge(
+        "chronik_file_jobs",
+        "File operations that are queued for helper threads or are running on them.",
+    );
     by_answer(families, answers, |totals| totals.jobs as u64);
 }
 

@@ -212,6 +212,10 @@ mod tests {
         assert!(head.contains("\r\nAllow: GET, HEAD\r\n") && head.contains("\r\nConnection: close"));
         assert!(head.contains(&format!("\r\nContent-Length: {}\r\n", body.len())));
         let bare = String::from_utf8(Response::error(405, "no").encode(false)).unwrap();
-        assert_eq!(bare, format!("{head}\r\n\r\n"), "a response to HEAD must have the same headers and no body");
+        assert_eq!(
+            bare,
+            format!("{head}\r\n\r\n"),
+            "a response to HEAD must have the same headers and no body"
+        );
     }
 }

@@ -21,8 +21,10 @@ pub(super) fn security(families: &mut Families, protection: &Protection, view: &
         .counter("chronik_acl_refusals_total", "Operations that ACLs did not allow, by outcome.")
         .set(label("outcome", "refused"), counts.refused.get())
         .set(label("outcome", "let_through"), counts.let_through.get());
-    families
-        .counter("chronik_limit_hits_total", "Requests rejected and entries evicted because an internal limit was reached, by limit.");
+    families.counter(
+        "chronik_limit_hits_total",
+        "Requests rejected and entries evicted because an internal limit was reached, by limit.",
+    );
     for limit in Limit::ALL.iter().copied() {
         let of_shards: u64 = view.metrics.iter().map(|metrics| metrics.limits.get(limit)).sum();
         families.set(label("limit", limit.label()), of_shards + counts.limits.get(limit));

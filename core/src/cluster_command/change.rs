@@ -165,7 +165,9 @@ impl Change {
         progress(&format!("node {node} is a voter in the metadata quorum"));
         if view.nodes.get(&node).is_some_and(|node| node.is_draining) {
             self.mark_draining(node, false)?;
-            let what = format!("node {node} is still marked as drained: the active controller runs an older version");
+            let what = format!(
+                "node {node} is still marked as drained: the active controller runs an older version"
+            );
             self.wait_until(&what, |view| !view.is_drained(node))?;
         }
         let view = self.view()?;

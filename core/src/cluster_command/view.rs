@@ -338,6 +338,9 @@ mod tests {
         assert!(is_voter(&alone) && !alone.nodes[&3].member.as_ref().unwrap().is_heard);
         assert!(!is_voter(&view(lost, vec![state(3, 5)])), "the new incarnation is still catching up");
         let both = vec![state(1, 5), state(2, 5), state(3, -1), state(3, 5)];
-        assert!(!is_voter(&view(both, Vec::new())), "the node must not count as a voter while both of its incarnations are voters");
+        assert!(
+            !is_voter(&view(both, Vec::new())),
+            "the node must not count as a voter while both of its incarnations are voters"
+        );
     }
 }

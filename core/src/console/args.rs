@@ -131,7 +131,7 @@ Examples:
         topic: Vec<String>,
         /// The new position: earliest, latest, an offset, -N for N records before the end, a time
         /// (2026-01-31T12:00) or an age (10m, 2h, 1d).
-        #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+        #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
         to: Place,
         /// Only show the resulting offsets.
         #[arg(long)]
@@ -211,7 +211,7 @@ pub enum Codec {
 /// `consume`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
-A FORMAT is value, key-value (a tab between them), or a text with
+FORMAT is `value`, `key-value` (separated by a tab), or a template with these placeholders:
   %k key   %s value   %h headers   %t topic   %p partition   %o offset   %T timestamp (ms)   %% a percent sign   \\t a tab
 
 Examples:
@@ -227,7 +227,7 @@ pub struct ConsumeArgs {
     /// Where to start: beginning, end, an offset, -N for the last N records of each partition, a time
     /// (2026-01-31T12:00, with or without a zone) or an age (90s, 10m, 2h, 1d). Default: end, or beginning
     /// with --until-end or --group.
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub from: Option<Place>,
     /// Exit after N records.
     #[arg(long, value_name = "N")]

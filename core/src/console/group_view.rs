@@ -126,9 +126,12 @@ mod tests {
         let at = |index| ("t".to_owned(), index);
         let ends = BTreeMap::from([(at(0), 9)]);
         let (text, json) = described("g", &group, &[(at(0), 4), (at(1), 5)], &ends);
-        let told = "group g: Stable, 1 member(s)\nTOPIC  PARTITION  COMMITTED  END  LAG  CONSUMER\nt      0          \
-             4          9    5    reader/127.0.0.1\nt      1          5          -    -    -\nt      \
-             2          -          -    -    reader/127.0.0.1\n";
+        let told = "\
+            group g: Stable, 1 member(s)\n\
+            TOPIC  PARTITION  COMMITTED  END  LAG  CONSUMER\n\
+            t      0          4          9    5    reader/127.0.0.1\n\
+            t      1          5          -    -    -\n\
+            t      2          -          -    -    reader/127.0.0.1\n";
         assert_eq!(text, told);
         assert_eq!(json["partitions"][0]["lag"], 5);
     }

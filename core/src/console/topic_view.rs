@@ -179,8 +179,12 @@ mod tests {
         let configs = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
         let extents = BTreeMap::from([(0, Extent { start: 3, end: 9 })]);
         let (text, json) = described("a", &[&led, &lost], &configs, &extents);
-        let told = "topic a: 2 partition(s)\nconfig retention.ms=5\nPARTITION  LEADER  REPLICAS  ISR  FIRST  \
-             END\n0          1       1,2       1,2  3      9\n1          none    1,2            -      -\n";
+        let told = "\
+            topic a: 2 partition(s)\n\
+            config retention.ms=5\n\
+            PARTITION  LEADER  REPLICAS  ISR  FIRST  END\n\
+            0          1       1,2       1,2  3      9\n\
+            1          none    1,2            -      -\n";
         assert_eq!(text, told);
         assert_eq!(json["partitions"][0]["end_offset"], 9);
         assert_eq!(json["partitions"][1]["end_offset"], Value::Null);

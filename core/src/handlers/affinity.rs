@@ -157,7 +157,11 @@ mod tests {
         assert_eq!(moves(&mut affinity, 11_499, &[THERE; 640]), []);
         assert_eq!(moves(&mut affinity, 11_500, &[THERE; 640]), [(64, 1)]);
         affinity.moved(11_600);
-        assert_eq!(moves(&mut affinity, 11_500, &[THERE; 640]), [], "a clock that goes backwards must not cause a move");
+        assert_eq!(
+            moves(&mut affinity, 11_500, &[THERE; 640]),
+            [],
+            "a clock that goes backwards must not cause a move"
+        );
     }
 
     #[test]

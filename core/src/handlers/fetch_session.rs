@@ -420,14 +420,20 @@ mod tests {
         let opened = cache.plan(request(0, 0, &[(0, 5), (1, 6)], &[]), 0).unwrap();
         assert!(opened.session_id > 0 && opened.session_id % 2 == 1 && !opened.incremental);
         let id = opened.session_id;
-        assert!(cache.tell(id, &key(0), told(9), false), "a partition that has never been reported must be included");
+        assert!(
+            cache.tell(id, &key(0), told(9), false),
+            "a partition that has never been reported must be included"
+        );
         assert!(cache.tell(id, &key(1), told(9), true));
 
         let next = cache.plan(request(id, 1, &[(1, 7)], &[]), 1).unwrap();
         assert!(next.incremental);
         assert_eq!(next.partitions, [(key(0), wanted(5)), (key(1), wanted(7))]);
         assert!(!cache.tell(id, &key(0), told(9), false), "an unchanged partition must be omitted");
-        assert!(cache.tell(id, &key(0), told(10), false), "a partition whose high watermark changed must be included");
+        assert!(
+            cache.tell(id, &key(0), told(10), false),
+            "a partition whose high watermark changed must be included"
+        );
 
         let dropped = cache.plan(request(id, 2, &[], &[0]), 1).unwrap();
         assert_eq!(dropped.partitions, [(key(1), wanted(7))]);

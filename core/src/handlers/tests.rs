@@ -210,7 +210,11 @@ fn behaviour_14_endpoints_are_those_of_the_listener_that_was_used() {
 fn behaviour_15_the_controller_is_any_broker_that_can_be_reached() {
     let mut world = World::new();
     let controller = |world: &World| world.ask(13, None).controller_id();
-    assert_eq!(controller(&world), 1, "this node must be reported while no active controller is known (field report 000)");
+    assert_eq!(
+        controller(&world),
+        1,
+        "this node must be reported while no active controller is known (field report 000)"
+    );
     world.builder.controller_changed(NodeId(3));
     assert_eq!(controller(&world), 3);
     world.builder.broker_reachable(NodeId(3), false);
@@ -472,7 +476,11 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     assert_eq!(shown(&topic, "retention.ms"), (own("5"), 1, 5, false, synonyms));
     assert_eq!(shown(&topic, "cleanup.policy").0, own("delete"));
     assert_eq!(shown(&topic, "cleanup.policy").2, 7);
-    assert_eq!(shown(&topic, "unclean.leader.election.enable").0, own("false"), "Raft never elects an unclean leader");
+    assert_eq!(
+        shown(&topic, "unclean.leader.election.enable").0,
+        own("false"),
+        "Raft never elects an unclean leader"
+    );
     assert!(topic.iter().find(|config| &*config.name == "retention.ms").unwrap().documentation.is_some());
     let broker = describe(&world, 4, "1", None).unwrap();
     assert_eq!(broker.len(), 344);

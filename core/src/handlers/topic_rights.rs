@@ -195,7 +195,10 @@ mod tests {
         assert!(!rights.knows(Operation::Write, Subject::TopicName("b")));
         assert!(!rights.knows(Operation::Write, Subject::TransactionalId("b")));
         rights.renew(0);
-        assert!(rights.knows(Operation::Write, id), "the cache must be kept while the ACL version is unchanged");
+        assert!(
+            rights.knows(Operation::Write, id),
+            "the cache must be kept while the ACL version is unchanged"
+        );
         rights.renew(1);
         assert!([id, name, transaction].iter().all(|subject| !rights.knows(Operation::Write, *subject)));
     }

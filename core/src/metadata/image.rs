@@ -40,8 +40,10 @@ pub enum ImageError {
     #[error("not a metadata image: it does not begin with CHRNKMDI")]
     NoImage,
     /// Written by a newer chronik.
-    #[error("the metadata image has version {0}, but this chronik reads only versions up to {IMAGE_VERSION}: \
-         upgrade this node")]
+    #[error(
+        "the metadata image has version {0}, but this chronik reads only versions up to {IMAGE_VERSION}: \
+         upgrade this node"
+    )]
     Newer(u32),
     /// The JSON does not match the schema.
     #[error("corrupt metadata image: {0}")]

@@ -179,7 +179,10 @@ mod tests {
     #[test]
     fn permissions_expire_a_fixed_time_after_the_last_confirmation() {
         let recency = Recency::new(true);
-        assert!(!recency.holds(0) && !recency.holds(RIGHTS_HOLD_MS), "metadata that was never confirmed must not count as fresh");
+        assert!(
+            !recency.holds(0) && !recency.holds(RIGHTS_HOLD_MS),
+            "metadata that was never confirmed must not count as fresh"
+        );
         recency.confirm(5_000);
         assert!(recency.holds(5_000 + RIGHTS_HOLD_MS - 1) && !recency.holds(5_000 + RIGHTS_HOLD_MS));
         recency.confirm_for_good();

@@ -170,7 +170,10 @@ mod tests {
                 + limits.producers_max * PRODUCER_BYTES
                 + (budget.request_bytes() + budget.response_bytes() * 3 / 2) as u64;
             let all = of_shard * u64::from(shards) + budget.connections() as u64 * CONNECTION_BYTES;
-            assert!(all <= (mib << 20) / 100 * 85, "the limits add up to {all} bytes, too much for a budget of {mib} MiB with {shards} shards");
+            assert!(
+                all <= (mib << 20) / 100 * 85,
+                "the limits add up to {all} bytes, too much for a budget of {mib} MiB with {shards} shards"
+            );
         }
     }
 

@@ -206,7 +206,11 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             tracing::warn!(path = %directory.display(), %error, "cannot remove the write cache");
         }
     }
-    debug_assert_eq!(remaining.serving.load(Ordering::Acquire), 0, "every shard must have drained its connections");
+    debug_assert_eq!(
+        remaining.serving.load(Ordering::Acquire),
+        0,
+        "every shard must have drained its connections"
+    );
     // ORDER: close the peer port last, because other nodes take a refused connection to mean that this
     // process has exited.
     drop(raft_acceptor);

@@ -170,9 +170,17 @@ mod tests {
     fn finds_the_wal_in_its_recorded_or_new_location() {
         assert_eq!(start(&[], DATA, true, None).unwrap(), DATA);
         assert_eq!(start(&[], DATA, true, Some("/fast")).unwrap(), "/fast");
-        assert_eq!(start(&["/fast"], "/fast", false, None).unwrap(), "/fast", "the recorded location must be used if wal_dir is not set");
+        assert_eq!(
+            start(&["/fast"], "/fast", false, None).unwrap(),
+            "/fast",
+            "the recorded location must be used if wal_dir is not set"
+        );
         assert_eq!(start(&["/fast"], DATA, false, Some("/fast")).unwrap(), "/fast");
-        assert_eq!(start(&["/data"], "/fast", false, Some(DATA)).unwrap(), DATA, "the WAL can be moved back into the data directory");
+        assert_eq!(
+            start(&["/data"], "/fast", false, Some(DATA)).unwrap(),
+            DATA,
+            "the WAL can be moved back into the data directory"
+        );
     }
 
     #[test]

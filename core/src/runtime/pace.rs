@@ -57,7 +57,11 @@ mod tests {
     #[test]
     fn short_full_steps_raise_the_limit() {
         let mut pace = Pace { visits_max: VISITS_MIN };
-        assert_eq!(pace.after(10, 0), VISITS_MIN, "a step that stays below the visit limit must not raise the limit");
+        assert_eq!(
+            pace.after(10, 0),
+            VISITS_MIN,
+            "a step that stays below the visit limit must not raise the limit"
+        );
         assert_eq!(pace.after(VISITS_MIN, 1), 2 * VISITS_MIN);
         (0..10).for_each(|_| {
             pace.after(VISITS_MAX, 1);

@@ -261,7 +261,9 @@ impl Client {
         });
         let (mut values, mut next) = (Vec::new(), offset);
         let data = outcome.records.clone().unwrap_or_default();
-        for (info, batch) in batches(&data).map(|batch| batch.expect("the response must contain complete batches with valid checksums")) {
+        for (info, batch) in batches(&data)
+            .map(|batch| batch.expect("the response must contain complete batches with valid checksums"))
+        {
             let records = Records::open(batch, &DecompressCaps::default()).unwrap();
             for record in &records {
                 let record = record.unwrap();

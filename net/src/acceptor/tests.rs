@@ -222,7 +222,10 @@ fn a_shortage_of_descriptors_passes() {
     setrlimit(Resource::Nofile, Rlimit { current: Some(lowest_free), maximum: before.maximum }).unwrap();
     waiting.connect(&address.into()).unwrap();
     thread::sleep(BACK_OFF * 3);
-    assert!(shards[0].try_recv().is_none(), "a connection was accepted although no file descriptor was available");
+    assert!(
+        shards[0].try_recv().is_none(),
+        "a connection was accepted although no file descriptor was available"
+    );
     setrlimit(Resource::Nofile, before).unwrap();
     take(&shards[0]);
     drop((client, open));

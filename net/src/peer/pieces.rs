@@ -193,7 +193,10 @@ mod tests {
         for (kind, count, bytes) in
             [(0, 1, 8), (KIND_PIECE, 1, 8), (1, 1, 0), (1, 3, 8), (1, 1, BODY_BYTES_MAX as u32 + 1)]
         {
-            assert!(Joiner::default().take(head(kind, count, bytes)).is_err(), "accepted a first piece with kind {kind}, {count} parts and a body of {bytes} bytes");
+            assert!(
+                Joiner::default().take(head(kind, count, bytes)).is_err(),
+                "accepted a first piece with kind {kind}, {count} parts and a body of {bytes} bytes"
+            );
         }
         let mut joiner = Joiner::default();
         joiner.take(head(1, 1, 8)).unwrap();

@@ -349,7 +349,11 @@ fn a_hundred_thousand_frames_in_order() {
     let result = all_there.recv_timeout(PATIENCE * 2);
     let event = events.try_recv();
     let stats = one.run(|shard| shard.link.as_ref().unwrap().stats());
-    assert!(result.is_ok() && event.is_err(), "frames are missing or the connection went down: event {event:?}, sender {stats:?}, receiver {:?}", two.stats());
+    assert!(
+        result.is_ok() && event.is_err(),
+        "frames are missing or the connection went down: event {event:?}, sender {stats:?}, receiver {:?}",
+        two.stats()
+    );
     let stats = one.run(|shard| shard.link.as_ref().unwrap().stats());
     assert_eq!((stats.sent_frames, stats.lost_frames, stats.connections), (COUNT, 0, 1));
     assert_eq!(two.stats().received_frames, COUNT);
@@ -633,7 +637,10 @@ fn live_node_answers_a_probe_and_disconnect_fails_it() {
     let events = one.dial(3, &address);
     let mut fake = Fake::new(port.accept().unwrap().0);
     fake.receive().unwrap();
-    assert!(one.run(|shard| shard.link.as_ref().unwrap().probe().is_none()), "the peer connection is not up yet");
+    assert!(
+        one.run(|shard| shard.link.as_ref().unwrap().probe().is_none()),
+        "the peer connection is not up yet"
+    );
     fake.send(Greeting { source_shard: 0, dialled_node: 3, ..greeting(3) }.to_frame(KIND_WELCOME), 0);
     up(&events);
     let answer = probe(&one);

@@ -72,7 +72,11 @@ impl Driver {
             "the first retained entry begins at or before the log start offset"
         );
         let term = group.storage().term_runs.term(log_start.index);
-        assert_eq!(term, Some(log_start.term), "the index and term of the log start must match an entry of the log");
+        assert_eq!(
+            term,
+            Some(log_start.term),
+            "the index and term of the log start must match an entry of the log"
+        );
         group.compaction = Some((log_start, snapshot_data));
         self.mark_dirty(slot);
     }

@@ -444,7 +444,8 @@ impl Group {
         let noise =
             mix(self.seed ^ mix(self.id.0) ^ mix(self.peer.0 << 32) ^ mix(self.draws.rotate_left(17)));
         let spread = noise % self.election_ticks as u64;
-        self.election_ticks + usize::try_from(spread).expect("the remainder is less than election_ticks, which is a usize")
+        self.election_ticks
+            + usize::try_from(spread).expect("the remainder is less than election_ticks, which is a usize")
     }
 
     /// Sets the election timeout to a value derived from the shard's seed. Whenever raft-rs resets its state,

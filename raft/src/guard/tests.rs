@@ -67,7 +67,11 @@ fn appends_that_would_corrupt_the_log_are_dropped() {
         ("term decreases", append(2, 3, vec![entry(3, 2, 2)]), StepError::Entries),
         ("entry term above the leader's term", append(2, 3, vec![entry(3, 4, 2)]), StepError::Entries),
         ("offset below the end of the log", append(2, 3, vec![entry(3, 3, 1)]), StepError::Entries),
-        ("offset goes backwards within the append", append(2, 3, vec![entry(3, 3, 5), entry(4, 3, 5)]), StepError::Entries),
+        (
+            "offset goes backwards within the append",
+            append(2, 3, vec![entry(3, 3, 5), entry(4, 3, 5)]),
+            StepError::Entries,
+        ),
         ("unknown context", append(2, 3, vec![unknown]), StepError::Entries),
         ("torn batch", append(2, 3, vec![torn]), StepError::Entries),
         ("undecodable configuration change", append(2, 3, vec![change]), StepError::Entries),

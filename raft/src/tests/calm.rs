@@ -65,7 +65,10 @@ fn new_leader_is_elected_soon_after_the_leader_process_dies() {
     }
     times_ms.sort_unstable();
     let (median, p90) = (times_ms[times_ms.len() / 2], times_ms[times_ms.len() * 9 / 10]);
-    assert!(median <= 150 && p90 <= 300, "failover is too slow: median {median} ms, p90 {p90} ms, all times {times_ms:?}");
+    assert!(
+        median <= 150 && p90 <= 300,
+        "failover is too slow: median {median} ms, p90 {p90} ms, all times {times_ms:?}"
+    );
 }
 
 /// A follower that is paused for 450 ms starts no election afterwards. A paused leader keeps leading if its

@@ -493,7 +493,11 @@ impl Cluster {
         for (group, before) in GROUPS.into_iter().zip(before) {
             let leader =
                 self.leader_of(group).unwrap_or_else(|| panic!("seed {}: no leader of {group}", self.seed));
-            assert!(self.committed_len(group) > before, "seed {}: group {group} must commit again after the faults are healed", self.seed);
+            assert!(
+                self.committed_len(group) > before,
+                "seed {}: group {group} must commit again after the faults are healed",
+                self.seed
+            );
             assert_eq!(
                 self.awake_members(group),
                 [],

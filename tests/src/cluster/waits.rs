@@ -28,7 +28,11 @@ impl Cluster {
                     );
                 }
             }
-            assert!(started.elapsed() < timeout, "timed out after {timeout:?} waiting for this condition: {what}\n{}", self.describe());
+            assert!(
+                started.elapsed() < timeout,
+                "timed out after {timeout:?} waiting for this condition: {what}\n{}",
+                self.describe()
+            );
             std::thread::sleep(POLL_INTERVAL);
         }
     }

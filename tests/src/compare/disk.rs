@@ -25,7 +25,11 @@ fn written_file(directory: &Path) -> File {
     let path = directory.join("blocks");
     std::fs::write(&path, vec![1; FILE_BYTES]).expect("a file of 64 MiB");
     let mut options = OpenOptions::new();
-    let file = options.write(true).custom_flags(libc::O_DIRECT).open(&path).expect("the file system supports O_DIRECT");
+    let file = options
+        .write(true)
+        .custom_flags(libc::O_DIRECT)
+        .open(&path)
+        .expect("the file system supports O_DIRECT");
     file.sync_all().expect("synced");
     file
 }
@@ -68,6 +72,6 @@ pub(super) fn measure(time: Duration) -> Vec<Figure> {
         figure("p50", at(5_000)),
         figure("p99", at(9_900)),
         figure("p99.9", at(9_990)),
-        figure("most", at(10_000)),
+        figure("max", at(10_000)),
     ]
 }

@@ -136,7 +136,8 @@ fn create_after_offsets(side: &Side, topic: &str, partitions: i32) {
 
 /// Measures rebalances of a large consumer group.
 pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
-    const SCENARIO: &str = "stable group of 1,000 members, 5,000 partitions: time until every partition is assigned";
+    const SCENARIO: &str =
+        "stable group of 1,000 members, 5,000 partitions: time until every partition is assigned";
     create_after_offsets(side, "wide", 5_000);
     let [gone, back] = Crowd::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |crowd| {
         for away in [0, 100, 0, 100, 0] {
@@ -148,7 +149,7 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
     vec![
         Figure::new(SCENARIO, "after 10% of the members leave", "s", gone),
         Figure::new(SCENARIO, "after these members rejoin", "s", back),
-        Figure::new(SCENARIO, "both", "s", gone + back).aims(Target::AtMost(0.5)),
+        Figure::new(SCENARIO, "total", "s", gone + back).aims(Target::AtMost(0.5)),
     ]
 }
 

@@ -228,7 +228,8 @@ impl Load {
         let mut figures = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
         if let Some(bytes) = self.message_bytes.filter(|_| side.kind() == Kind::Chronik) {
             let (own, of_disk) = (figures[0].value * f64::from(bytes) / 1e6, disk::rate());
-            let share = Figure::new(self.scenario, "payload throughput / raw disk throughput", "", own / of_disk);
+            let share =
+                Figure::new(self.scenario, "payload throughput / raw disk throughput", "", own / of_disk);
             let target = (pairing == Pairing::Cached).then_some(Target::AtLeastAbsolute(DISK_SHARE));
             figures.push(Figure::new(self.scenario, "raw disk throughput", "MB/s", of_disk));
             figures.push(Figure { target, ..share });
@@ -317,12 +318,17 @@ impl Load {
             if self.counted == Counted::Connections {
                 let [full, resumed] =
                     ["/tls/full_handshakes", "/tls/resumed_handshakes"].map(|path| at(found, path));
-                figures.push(figure("connections that resumed a TLS session", "%", resumed / (full + resumed) * 100.0));
+                figures.push(figure(
+                    "connections that resumed a TLS session",
+                    "%",
+                    resumed / (full + resumed) * 100.0,
+                ));
             }
         } else {
-            figures.push(rate("in", "MB/s", "/megabytes_per_second"));
-            figures
-                .push(figure("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes")).aims(cost));
+            figures.push(rate("produce throughput", "MB/s", "/megabytes_per_second"));
+            figures.push(
+                figure("broker CPU per GB produced", "s", cpu_seconds * 1e9 / at(found, "/bytes")).aims(cost),
+            );
         }
         figures.push(figure("p50", "ms", at(found, "/latency/p50_ms")));
         let p99 = figure("p99", "ms", at(found, "/latency/p99_ms"));

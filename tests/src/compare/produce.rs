@@ -13,7 +13,11 @@ const NATIVE_READER: &str = "-c 2 --client native";
 /// The consumers that read the data back, in order. chronik serves the first two from the disk. It fills the
 /// page cache while it serves the third, so the fourth is served from the page cache.
 const READERS: &[Reader] = &[
-    Reader { measures: ["out", "broker CPU per GB consumed"], arguments: "-c 2", aims: Some((1.1, 0.6)) },
+    Reader {
+        measures: ["consume throughput", "broker CPU per GB consumed"],
+        arguments: "-c 2",
+        aims: Some((1.1, 0.6)),
+    },
     Reader {
         measures: ["consume throughput, native client", "broker CPU per GB consumed, native client"],
         arguments: NATIVE_READER,
@@ -25,7 +29,10 @@ const READERS: &[Reader] = &[
         aims: None,
     },
     Reader {
-        measures: ["consume throughput from the page cache", "broker CPU per GB consumed from the page cache"],
+        measures: [
+            "consume throughput from the page cache",
+            "broker CPU per GB consumed from the page cache",
+        ],
         arguments: NATIVE_READER,
         aims: Some((1.2, 0.6)),
     },
@@ -34,8 +41,9 @@ const READERS: &[Reader] = &[
 const FEW_OUTSTANDING: &str = "--client native --clients 4 -c 200 -s 256";
 const MANY_OUTSTANDING: &str = "--client native -c 2000 -s 256";
 
-const A: Load = named("A", "A: 256 B messages, 200 in flight, 4 native clients, 6 partitions", FEW_OUTSTANDING, 6)
-    .paired(durable(Some(3.0)), Aims { p99: Some(1.0), ..cached(1.2) });
+const A: Load =
+    named("A", "A: 256 B messages, 200 in flight, 4 native clients, 6 partitions", FEW_OUTSTANDING, 6)
+        .paired(durable(Some(3.0)), Aims { p99: Some(1.0), ..cached(1.2) });
 const B: Load =
     named("B", "B: 256 B messages, 2,000 in flight, one native client, 6 partitions", MANY_OUTSTANDING, 6)
         .beside_disk(256)

@@ -38,7 +38,7 @@ pub enum Security {
 }
 
 const READERS: &[Reader] = &[Reader {
-    measures: ["out", "broker CPU per GB consumed"],
+    measures: ["consume throughput", "broker CPU per GB consumed"],
     arguments: "-c 2 --client native",
     aims: Some((1.1, 0.4)),
 }];
@@ -54,8 +54,14 @@ pub const TLS: &[Load] = &[
     )
     .aiming(Aims { rate: Some(1.1), cpu: 0.4, p99: None })
     .read_back(READERS),
-    load("new TLS connections with full handshakes, one request per connection", "tls-full", "-m handshakes -c 32", 1, (3.0, 0.6, 1.0))
-        .of_connections(),
+    load(
+        "new TLS connections with full handshakes, one request per connection",
+        "tls-full",
+        "-m handshakes -c 32",
+        1,
+        (3.0, 0.6, 1.0),
+    )
+    .of_connections(),
     load(
         "new TLS connections with resumed sessions, one request per connection",
         "tls-resumed",
@@ -73,7 +79,8 @@ pub const WITHOUT_RULES: &[Load] =
     &[load("256 B messages, 200 in flight, plaintext, no ACLs", "rules-none", SMALL, 6, (1.1, 0.6, 1.0))];
 
 /// The load with ACLs.
-pub const WITH_RULES: &[Load] = &[load("256 B messages, 200 in flight, plaintext, 1,000 ACLs", "rules-many", SMALL, 6, (1.1, 0.6, 1.0))];
+pub const WITH_RULES: &[Load] =
+    &[load("256 B messages, 200 in flight, plaintext, 1,000 ACLs", "rules-many", SMALL, 6, (1.1, 0.6, 1.0))];
 
 impl Security {
     /// Returns the broker configs for both sides, under their Kafka names.
@@ -108,7 +115,8 @@ impl TlsListener {
         let mut command = Command::new(server_binary());
         command.args(["security", "init", "--dir"]).arg(listener.directory.path().join("secured"));
         run("chronik-server security init", &mut command);
-        let part = |name| std::fs::read_to_string(listener.file(name)).expect("security init has created the file");
+        let part =
+            |name| std::fs::read_to_string(listener.file(name)).expect("security init has created the file");
         // Kafka needs the key and the certificate in one file.
         let both = part("node.key") + &part("node.pem");
         std::fs::write(listener.file("store.pem"), both).expect("the store can be written");
@@ -178,5 +186,7 @@ pub(super) fn make_rules(connection: &mut Connection) {
             .with_resource_pattern_type(pattern.code())
     });
     let rules: Vec<_> = std::iter::once(rule("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
-    rules.chunks(RULES_AT_ONCE).for_each(|some| acls::create(connection, some).expect("the ACLs are created"));
+    rules
+        .chunks(RULES_AT_ONCE)
+        .for_each(|some| acls::create(connection, some).expect("the ACLs are created"));
 }

@@ -40,7 +40,7 @@ fn large(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let cost = cpu_seconds / (at(&found, "/bytes") / 1e9);
     let measure = "CPU of all three nodes per GB produced";
     vec![
-        Figure::new(LARGE, "in", "MB/s", at(&found, "/megabytes_per_second")),
+        Figure::new(LARGE, "produce throughput", "MB/s", at(&found, "/megabytes_per_second")),
         Figure::new(LARGE, measure, "s", cost).aims(Target::AtMost(0.25)),
     ]
 }
@@ -87,7 +87,7 @@ fn kills(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     let (median, most) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     vec![
         Figure::new(KILL, "median", "s", median.as_secs_f64()).aims(Target::AtMostAbsolute(0.5)),
-        Figure::new(KILL, "most", "s", most.as_secs_f64()).aims(Target::AtMostAbsolute(1.0)),
+        Figure::new(KILL, "max", "s", most.as_secs_f64()).aims(Target::AtMostAbsolute(1.0)),
     ]
 }
 
@@ -111,7 +111,8 @@ fn rolling_restart(side: &mut Side) -> Vec<Figure> {
     #[allow(clippy::cast_precision_loss, reason = "the count is small")]
     let errors = finished.producer_errors.len() as f64;
     vec![
-        Figure::new(ROLLING, "p99.9 produce latency during the restart", "s", tail.as_secs_f64()).aims(Target::AtMostAbsolute(1.0)),
+        Figure::new(ROLLING, "p99.9 produce latency during the restart", "s", tail.as_secs_f64())
+            .aims(Target::AtMostAbsolute(1.0)),
         Figure::new(ROLLING, "client errors", "", errors).aims(Target::AtMostAbsolute(0.0)),
     ]
 }

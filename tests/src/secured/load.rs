@@ -98,7 +98,12 @@ impl Load {
         let read: Vec<(u64, u64)> = read.lines().map(|line| pair(line, '=').expect("a record")).collect();
         for (index, (offset, value)) in read.iter().enumerate() {
             let due = u64::try_from(index).expect("a small number");
-            assert_eq!((*offset, *value), (due, due), "{}: each value must be stored once, in order", self.topic);
+            assert_eq!(
+                (*offset, *value),
+                (due, due),
+                "{}: each value must be stored once, in order",
+                self.topic
+            );
         }
         let acknowledged = self.acknowledged.lock().expect("no thread panics");
         assert_eq!(acknowledged.len(), read.len(), "{}: every record is acknowledged and stored", self.topic);

@@ -503,8 +503,10 @@ impl World {
                     self.topic_appeared(view)?;
                 }
                 (known, view, open) => {
-                    return Err(format!("{name} was {known:?} and the unresolved request is {open:?}, but the metadata has \
-                         {view:?}"));
+                    return Err(format!(
+                        "{name} was {known:?} and the unresolved request is {open:?}, but the metadata has \
+                         {view:?}"
+                    ));
                 }
             }
         }

@@ -299,14 +299,21 @@ impl World {
                 let told = Bounds { high_watermark: floor.high_watermark.max(told.log_start), ..told };
                 self.model.bounds(place, floor, told)?;
                 let within = told.log_start <= offset && offset <= floor.shown.max(floor.high_watermark);
-                return if within { Err(format!("{place:?}: OFFSET_OUT_OF_RANGE for offset {offset}, which is in range")) } else { Ok(()) };
+                return if within {
+                    Err(format!("{place:?}: OFFSET_OUT_OF_RANGE for offset {offset}, which is in range"))
+                } else {
+                    Ok(())
+                };
             }
             code => return self.may_fail(place, code),
         }
         self.trace(outcome.high_watermark.0 as u64);
         self.model.bounds(place, floor, told)?;
         if offset < told.log_start {
-            return Err(format!("{place:?}: a fetch at offset {offset} succeeded, but the log start offset is {}", told.log_start));
+            return Err(format!(
+                "{place:?}: a fetch at offset {offset} succeeded, but the log start offset is {}",
+                told.log_start
+            ));
         }
         self.fetched_to.extend(end_of(&outcome.records).map(|end| (place, end)));
         let seen = read(&outcome.records, place, self.is_compacted(place))
@@ -327,7 +334,13 @@ impl World {
         let Some((first, last)) = seen.first().zip(seen.last()) else {
             // If the fetch has a second partition, that partition may have used up the size limit.
             let empty = offset < told.high_watermark && single;
-            return if empty { Err(format!("{place:?}: a fetch at offset {offset} returned no records, although the bounds are {told:?}")) } else { Ok(()) };
+            return if empty {
+                Err(format!(
+                    "{place:?}: a fetch at offset {offset} returned no records, although the bounds are {told:?}"
+                ))
+            } else {
+                Ok(())
+            };
         };
         if first.offset > offset || last.offset < offset || last.offset >= told.high_watermark {
             return Err(format!(

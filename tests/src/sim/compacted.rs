@@ -51,13 +51,17 @@ impl Model {
             match last.get(&key) {
                 Some(found) if found.offset >= known.offset => {}
                 Some(found) if is_deleted => {
-                    return Err(format!("{place:?}: {found:?} has reappeared, although the tombstone {known:?} deleted its \
-                         key {key}"));
+                    return Err(format!(
+                        "{place:?}: {found:?} has reappeared, although the tombstone {known:?} deleted its \
+                         key {key}"
+                    ));
                 }
                 // An unacknowledged tombstone may have followed the value, and may itself have been removed.
                 _ if is_deleted || self.may_be_deleted(place, key) => {}
                 found => {
-                    return Err(format!("{place:?}: the latest record {known:?} of key {key} is missing; found {found:?}"));
+                    return Err(format!(
+                        "{place:?}: the latest record {known:?} of key {key} is missing; found {found:?}"
+                    ));
                 }
             }
         }

@@ -259,10 +259,17 @@ impl World {
             }
             14..=16 => {}
             25 | 69 if now_us < member.lease_ends_us && !is_stale => {
-                return Err(format!("the coordinator has forgotten a member whose lease is still valid: {member:?}"));
+                return Err(format!(
+                    "the coordinator has forgotten a member whose lease is still valid: {member:?}"
+                ));
             }
             25 | 69 | 110 => *member = Consumer { life: member.life, ..Consumer::default() },
-            _ => return Err(format!("the heartbeat got an error that is fatal for a client: {:?}", answer.fault)),
+            _ => {
+                return Err(format!(
+                    "the heartbeat got an error that is fatal for a client: {:?}",
+                    answer.fault
+                ));
+            }
         }
         self.check_owners()
     }

@@ -142,7 +142,10 @@ impl World {
             _ if ASK_AGAIN.contains(&code) => self.count("member to ask again"),
             (ask, code, _) => {
                 let member = &self.clients.member;
-                return Err(format!("{ask:?} from {member:?} in group {} was rejected with error code {code}", member.group()));
+                return Err(format!(
+                    "{ask:?} from {member:?} in group {} was rejected with error code {code}",
+                    member.group()
+                ));
             }
         }
         Ok(())
@@ -152,7 +155,10 @@ impl World {
     pub(super) fn member_commit_refused(&self, code: i16) -> Result<(), String> {
         match ASK_AGAIN.contains(&code) {
             true => Ok(()),
-            false => Err(format!("an offset commit of {:?} was rejected with error code {code}", self.clients.member)),
+            false => Err(format!(
+                "an offset commit of {:?} was rejected with error code {code}",
+                self.clients.member
+            )),
         }
     }
 }

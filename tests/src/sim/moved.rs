@@ -121,7 +121,9 @@ impl World {
         reader.stable = reader.stable.max(told);
         let (next, found) = committed(&outcome, reader.next)?;
         if next > told.max(reader.next) {
-            return Err(format!("{TOPIC}-{partition}: read up to offset {next}, beyond the last stable offset {told}"));
+            return Err(format!(
+                "{TOPIC}-{partition}: read up to offset {next}, beyond the last stable offset {told}"
+            ));
         }
         reader.next = next;
         reader.is_at_end = told == outcome.high_watermark.0 && next >= told;
@@ -145,7 +147,9 @@ impl World {
             (0..self.movers.all.len()).all(|mover| of_producer(mover).is_sorted_by(|one, next| one < next));
         match in_order {
             true => Ok(()),
-            false => Err(format!("{TOPIC}-{partition}: the {count} records read contain a duplicate or are out of order")),
+            false => Err(format!(
+                "{TOPIC}-{partition}: the {count} records read contain a duplicate or are out of order"
+            )),
         }
     }
 
@@ -237,7 +241,10 @@ impl World {
             }
             if self.readers.offsets.get(&mover) != Some(&newest) {
                 let told = self.readers.offsets.get(&mover);
-                return Err(format!("{}: the group's offset is {told:?}, but the latest committed transaction is {newest}", id(mover)));
+                return Err(format!(
+                    "{}: the group's offset is {told:?}, but the latest committed transaction is {newest}",
+                    id(mover)
+                ));
             }
         }
         let found: Vec<Vec<Moved>> = self.readers.all.iter().map(|reader| reader.found.clone()).collect();

@@ -419,7 +419,9 @@ impl World {
                 self.count(if fate == Fate::Committed { "commits" } else { "aborts" });
             }
             (TransactionAnswer::Refused(error), _) => return self.mover_refused(mover, error),
-            (answer, step) => return Err(format!("unexpected response to {step:?} of {}: {answer:?}", id(mover))),
+            (answer, step) => {
+                return Err(format!("unexpected response to {step:?} of {}: {answer:?}", id(mover)));
+            }
         }
         Ok(())
     }
@@ -454,7 +456,9 @@ impl World {
                 self.replace_mover(mover);
                 Ok(())
             }
-            error => Err(format!("{} got the unexpected error {error:?}: {:?}", id(mover), self.movers.all[mover])),
+            error => {
+                Err(format!("{} got the unexpected error {error:?}: {:?}", id(mover), self.movers.all[mover]))
+            }
         }
     }
 

@@ -355,7 +355,8 @@ impl Node {
                 let disk = NodeDisk { inner: self.disk.clone(), planted: self.planted };
                 let done = job.run(&disk);
                 if self.disk.has_crashed() {
-                    return told.push(Told::Died("the machine crashed during a helper thread's job".to_owned()));
+                    return told
+                        .push(Told::Died("the machine crashed during a helper thread's job".to_owned()));
                 }
                 let delay_us = self.delay(rng);
                 self.queue.after(delay_us, Step::Arrive(shard, Event::JobDone(id, done)));

@@ -342,7 +342,9 @@ impl World {
             !record.may_be_accepted && seen + under_way + partition.lost_count - record.lost_before < limit
         };
         let lost = partition.records.range(..partition.start).find(|(_, record)| is_lost(record));
-        lost.map_or(Ok(()), |lost| Err(format!("the start offset {row:?} has passed an unprocessed record: {lost:?}")))
+        lost.map_or(Ok(()), |lost| {
+            Err(format!("the start offset {row:?} has passed an unprocessed record: {lost:?}"))
+        })
     }
 
     /// Returns whether all records have been processed and the share group has been deleted. Called after the

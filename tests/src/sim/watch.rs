@@ -157,8 +157,10 @@ impl Watch {
             if let Some(before) = before
                 && (now.high_watermark < before.high_watermark || now.log_start < before.log_start)
             {
-                return Err(format!("group {group} on node {node}: the high watermark or log start offset moved backwards, \
-                     from {before:?} to {now:?}"));
+                return Err(format!(
+                    "group {group} on node {node}: the high watermark or log start offset moved backwards, \
+                     from {before:?} to {now:?}"
+                ));
             }
             self.look_at_committed(node, shard, group, from, applied)?;
             // Check the producer state periodically, and also after a node start, a Raft snapshot or a change

@@ -169,7 +169,10 @@ impl Load {
         let started = Instant::now();
         let mut seen = (0, Instant::now());
         while self.members.iter().any(|member| member.rebalances() == 0) || seen.1.elapsed() < GROUP_SETTLED {
-            assert!(started.elapsed() < timeout, "the consumer group did not become stable within {timeout:?}");
+            assert!(
+                started.elapsed() < timeout,
+                "the consumer group did not become stable within {timeout:?}"
+            );
             std::thread::sleep(Duration::from_millis(20));
             let now = self.rebalances();
             if now != seen.0 {

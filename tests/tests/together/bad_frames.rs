@@ -126,7 +126,10 @@ fn unknown_apis_and_versions_close_the_connection() {
         frame.extend(i16::to_be_bytes(version));
         frame.extend([0, 0, 0, 7, 0xff, 0xff, 0, 0, 0, 0]);
         connection.send_frame(&frame).expect("a frame can be sent");
-        assert!(connection.closes_within(PATIENCE), "API {key} version {version} must close the connection without a response");
+        assert!(
+            connection.closes_within(PATIENCE),
+            "API {key} version {version} must close the connection without a response"
+        );
     }
     witness.unharmed();
 }
@@ -177,7 +180,10 @@ fn hostile_lengths_in_every_api() {
         }
         witness.unharmed();
     }
-    report(&format!("{answered} requests got a response and {closed} closed the connection, in {:?}", started.elapsed()));
+    report(&format!(
+        "{answered} requests got a response and {closed} closed the connection, in {:?}",
+        started.elapsed()
+    ));
     assert!(closed > answered, "most of these requests are invalid");
 }
 

@@ -51,7 +51,7 @@ fn wait_for_line(broker: &Broker, text: &str) -> String {
 fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let _machine = lock::beside_others();
     let mut cluster = Cluster::start("bad-peers");
-    for expected in ["belongs to cluster", "is already connected", "was dialled"] {
+    for expected in ["belongs to cluster", "conflicts with an open connection", "was dialled"] {
         cluster.expect_in_log(expected);
     }
 
@@ -70,14 +70,16 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
     let line = wait_for_line(&foreign_again, "belongs to cluster");
     assert!(line.contains(&id) && line.contains("correct the peer list"), "{line}");
     for member in cluster.ids() {
-        eventually("each member rejects the foreign node", PATIENCE, || cluster.log(member).contains("belongs to cluster"));
+        eventually("each member rejects the foreign node", PATIENCE, || {
+            cluster.log(member).contains("belongs to cluster")
+        });
     }
     foreign_again.kill();
 
     // A second node with id 2 and its own data directory.
     let mut double = outsider("double", 2, &listed(&cluster, &[1, 3]));
     double.spawn();
-    let line = wait_for_line(&double, "is already connected");
+    let line = wait_for_line(&double, "conflicts with an open connection");
     assert!(line.contains("give each node its own id"), "{line}");
     double.kill();
 

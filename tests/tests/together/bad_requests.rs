@@ -137,7 +137,11 @@ fn wrong_max_timestamp_is_corrected() {
             assert_eq!((answer.error, answer.base_offset), (ErrorCode::None, 0), "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now - 60_000), 0, "{topic}");
             assert_eq!(offset_by_time(&mut connection, &topic, now + 1), -1, "{topic}");
-            assert_eq!(offset_by_time(&mut connection, &topic, -3), 0, "{topic}: the offset of the record with the highest timestamp");
+            assert_eq!(
+                offset_by_time(&mut connection, &topic, -3),
+                0,
+                "{topic}: the offset of the record with the highest timestamp"
+            );
         }
         let topic = format!("{codec:?}-bounded");
         create(&mut connection, &topic, 1, &[("message.timestamp.before.max.ms", "60000")]);
@@ -204,7 +208,11 @@ fn a_decompression_bomb_costs_no_memory() {
         // Decompression of a batch is limited to 128 MiB.
         assert!(growth < 192 << 20, "memory grew by {} MiB", growth >> 20);
     }
-    assert_eq!(produce(&mut connection, "bomb", sound()).error, ErrorCode::None, "the next batch must be accepted");
+    assert_eq!(
+        produce(&mut connection, "bomb", sound()).error,
+        ErrorCode::None,
+        "the next batch must be accepted"
+    );
 }
 
 /// Builds a batch with one record of 300 MB of zeros, which compresses to less than max.message.bytes.
@@ -273,7 +281,11 @@ fn rejects_batch_attributes_that_the_request_does_not_allow() {
     for version in [3, 9] {
         let batch = built(BatchBuilder::new().producer(id, 0, 0).transactional());
         let refused = (ErrorCode::TransactionalIdAuthorizationFailed, -1);
-        assert_eq!(send(version, batch), refused, "a transactional batch in a request without a transactional id");
+        assert_eq!(
+            send(version, batch),
+            refused,
+            "a transactional batch in a request without a transactional id"
+        );
     }
     let answer = connection.fetch("allowed", 0, 0, 0).expect("a response");
     assert_eq!(answer.high_watermark, 2, "no rejected batch was appended");
@@ -309,9 +321,17 @@ fn special_timestamps_are_rejected_before_their_list_offsets_version() {
     };
     let unsupported = (ErrorCode::UnsupportedVersion.code(), -1);
     for (timestamp, from, offset) in [(-1, 1, 3), (-2, 1, 0), (-3, 7, 0), (-4, 8, 0), (-5, 9, -1)] {
-        assert_eq!(ask(from, timestamp), (0, offset), "timestamp {timestamp} must be supported in version {from}");
+        assert_eq!(
+            ask(from, timestamp),
+            (0, offset),
+            "timestamp {timestamp} must be supported in version {from}"
+        );
         if from > 1 {
-            assert_eq!(ask(from - 1, timestamp), unsupported, "timestamp {timestamp} must be rejected before version {from}");
+            assert_eq!(
+                ask(from - 1, timestamp),
+                unsupported,
+                "timestamp {timestamp} must be rejected before version {from}"
+            );
         }
     }
     assert_eq!([ask(10, -6), ask(10, -7)], [unsupported; 2]);
@@ -335,12 +355,20 @@ fn sequences_out_of_order() {
         assert_eq!(send(0, n * 2), (ErrorCode::None, i64::from(n) * 2), "in order");
     }
     assert_eq!(send(0, 10), (ErrorCode::None, 10), "a duplicate of the last batch gets its original offset");
-    assert_eq!(send(0, 2), (ErrorCode::None, 2), "a duplicate of the fifth most recent batch gets its original offset");
+    assert_eq!(
+        send(0, 2),
+        (ErrorCode::None, 2),
+        "a duplicate of the fifth most recent batch gets its original offset"
+    );
     assert_eq!(send(0, 20).0, ErrorCode::OutOfOrderSequenceNumber, "a sequence gap is rejected");
     assert_eq!(send(0, 12), (ErrorCode::None, 12), "the next sequence is accepted");
     assert_eq!(send(1, 0), (ErrorCode::None, 14), "a newer epoch must start at sequence 0");
     assert_eq!(send(0, 14).0, ErrorCode::InvalidProducerEpoch, "the older epoch is fenced");
-    assert_eq!(send(2, 5).0, ErrorCode::OutOfOrderSequenceNumber, "a newer epoch must not start at sequence 5");
+    assert_eq!(
+        send(2, 5).0,
+        ErrorCode::OutOfOrderSequenceNumber,
+        "a newer epoch must not start at sequence 5"
+    );
 }
 
 #[test]

@@ -71,7 +71,9 @@ fn every_acks_level_delivers_all_messages() {
     }
     let line = "--client native -t acks0 -p 3 -c 50 -s 100 -n 5000 -d 60s -w 0s --acks 0";
     assert_eq!(bench(&broker, line).succeeded().number("messages"), 5000);
-    eventually("all records sent with acks=0 have arrived", ARRIVAL_TIMEOUT, || record_count(&broker, "acks0", 3) == 5000);
+    eventually("all records sent with acks=0 have arrived", ARRIVAL_TIMEOUT, || {
+        record_count(&broker, "acks0", 3) == 5000
+    });
 }
 
 #[test]
@@ -159,10 +161,17 @@ fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
     let mut child = start(&broker.address(), line, &directory);
     eventually("records arrive", RUN_TIMEOUT, || next_offset(&broker, "killed") > 5_000);
     broker.kill();
-    assert!(child.try_wait().expect("the process can be polled").is_none(), "the load must still be running at the kill");
+    assert!(
+        child.try_wait().expect("the process can be polled").is_none(),
+        "the load must still be running at the kill"
+    );
     broker.restart();
     let run = end(child, &directory);
-    assert!(run.error_text().contains("native: "), "the client must report the lost connection: {}", run.error_text());
+    assert!(
+        run.error_text().contains("native: "),
+        "the client must report the lost connection: {}",
+        run.error_text()
+    );
     let run = run.succeeded();
     assert_eq!((run.number("messages"), run.found("checked")), (150_000, 150_000));
     // The exit code already implies this, but these assertions name what was wrong.
@@ -186,11 +195,18 @@ fn leaders_may_move_under_load() {
         ids.into_iter().map(|id| stored(&mut cluster.connect(id), "moved", 6)).sum::<i64>() > 3_000
     });
     cluster.kill(killed);
-    assert!(child.try_wait().expect("the process can be polled").is_none(), "the load must still be running at the kill");
+    assert!(
+        child.try_wait().expect("the process can be polled").is_none(),
+        "the load must still be running at the kill"
+    );
     cluster.wait_led("moved", RUN_TIMEOUT);
     cluster.restart(killed);
     let run = end(child, &directory).succeeded();
-    assert!(run.error_text().contains("native: "), "the client must report the lost connection: {}", run.error_text());
+    assert!(
+        run.error_text().contains("native: "),
+        "the client must report the lost connection: {}",
+        run.error_text()
+    );
     assert_eq!((run.number("messages"), run.found("checked"), run.found("lost")), (200_000, 200_000, 0));
 
     let directory = tempfile::tempdir().expect("a directory");

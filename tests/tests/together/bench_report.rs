@@ -140,7 +140,10 @@ fn chromium_draws_every_chart_of_a_report() {
     assert!(dom.contains("id=\"comparison\"") && dom.contains("These settings differ"), "{dom}");
 
     let version = concat!("chronik-server ", env!("CARGO_PKG_VERSION"));
-    assert_eq!(compared.report["broker_version"], version, "the version must be read from the running broker");
+    assert_eq!(
+        compared.report["broker_version"], version,
+        "the version must be read from the running broker"
+    );
     assert!(dom.contains(version), "{dom}");
     assert!(compared.report["broker_file_system"].is_string(), "{}", compared.report);
 }

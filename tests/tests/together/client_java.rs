@@ -91,7 +91,9 @@ fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     }
     let data = broker.data_dir().join("data");
     let snapshots = || all_files(&data, "rolled-0", ".snapshot");
-    eventually("the rolled segments have producer snapshots", Duration::from_secs(15), || snapshots().len() >= 3);
+    eventually("the rolled segments have producer snapshots", Duration::from_secs(15), || {
+        snapshots().len() >= 3
+    });
     broker.stop_cleanly();
     let segments = all_files(&data, "rolled-0", ".log");
     assert!(segments.len() >= 3, "4 MB must fill at least three segments of 1 MiB: {segments:?}");

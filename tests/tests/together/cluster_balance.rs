@@ -21,7 +21,9 @@ fn every_shard_leads_its_share() {
     let mut cluster = Cluster::start_with("balance", Options::default().shards(&[3, 2, 3]));
     cluster.command("topic create wide --partitions 18");
     let even = [vec![2, 2, 2], vec![3, 3], vec![2, 2, 2]];
-    cluster.wait("the leaders are spread evenly over the shards", FORM_TIMEOUT, |cluster| leaders(cluster) == even);
+    cluster.wait("the leaders are spread evenly over the shards", FORM_TIMEOUT, |cluster| {
+        leaders(cluster) == even
+    });
     assert!(cluster.command("cluster status").contains("LEADERS PER SHARD  MIB PER SHARD\n1     2 2 2 "));
     let get = |path| http::get(&cluster.admin_address(2), path).unwrap().1;
     let metrics = get("/metrics");
@@ -49,8 +51,12 @@ fn rebalance_repairs_leaders_that_share_a_shard() {
         cluster.command(&format!("cluster move-leader wide {} {node}", row["partition"]));
     }
     let uneven = [[3, 0, 0], [0, 3, 0], [0, 0, 3]];
-    cluster.wait("each node has all its leaders on one shard", FORM_TIMEOUT, |cluster| leaders(cluster) == uneven);
+    cluster.wait("each node has all its leaders on one shard", FORM_TIMEOUT, |cluster| {
+        leaders(cluster) == uneven
+    });
     cluster.command("cluster rebalance");
-    cluster.wait("the leaders are spread evenly over the shards", FORM_TIMEOUT, |cluster| leaders(cluster) == [[1; 3]; 3]);
+    cluster.wait("the leaders are spread evenly over the shards", FORM_TIMEOUT, |cluster| {
+        leaders(cluster) == [[1; 3]; 3]
+    });
     assert_eq!(cluster.command("cluster rebalance --dry-run"), "balanced: nothing to move\n");
 }

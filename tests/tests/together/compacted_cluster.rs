@@ -109,7 +109,10 @@ fn every_replica_keeps_the_latest_value_of_each_key_across_kills() {
             (found, count) = read_replica(&mut connection);
             found == wanted && count < written / 2
         });
-        assert!(is_right, "node {id} has {count} of the {written} records written; found {found:?}, expected {wanted:?}");
+        assert!(
+            is_right,
+            "node {id} has {count} of the {written} records written; found {found:?}, expected {wanted:?}"
+        );
         report(&format!("node {id} has {count} of the {written} records written"));
     }
 }

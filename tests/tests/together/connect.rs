@@ -110,7 +110,13 @@ fn connect_keeps_its_connectors_and_positions() {
     let worker = Worker::start(&broker, directory.path());
     let (_, connectors) = worker.ask("GET", "/connectors", "").expect("a response");
     assert!(connectors.contains("source") && connectors.contains("sink"), "{connectors}");
-    eventually("the new lines reach the sink file", WORK_TIMEOUT, || lines(&to).last() == wanted(6000).last());
+    eventually("the new lines reach the sink file", WORK_TIMEOUT, || {
+        lines(&to).last() == wanted(6000).last()
+    });
     let written = committed_lines(&broker.address(), "lines");
-    assert!(written == wanted(6000), "the topic has {} lines, but must have each line exactly once", written.len());
+    assert!(
+        written == wanted(6000),
+        "the topic has {} lines, but must have each line exactly once",
+        written.len()
+    );
 }

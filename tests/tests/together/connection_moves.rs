@@ -77,7 +77,11 @@ fn have_moved_to(owner: usize, broker: &Broker) -> bool {
 }
 
 fn assert_none_is_gone(broker: &Broker) {
-    assert_eq!(metric(broker, "chronik_connections "), CONNECTIONS, "a move must not open or close any connection");
+    assert_eq!(
+        metric(broker, "chronik_connections "),
+        CONNECTIONS,
+        "a move must not open or close any connection"
+    );
 }
 
 /// Repeats `work` until half of the connections have moved, and asserts that none was closed. Returns the

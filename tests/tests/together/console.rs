@@ -111,7 +111,7 @@ fn dumps(broker: &Broker) {
 fn topics(shell: &Shell) {
     assert_eq!(shell.done("topic list"), "");
     let made = shell.done("topic create orders --partitions 3 --config retention.ms=86400000");
-    assert_eq!(made, "topic orders is made: 3 partition(s)\n");
+    assert_eq!(made, "topic orders was created: 3 partition(s)\n");
     assert!(shell.refused("topic create orders").contains("TOPIC_ALREADY_EXISTS"));
     shell.done("topic create orders --if-not-exists");
     assert!(shell.refused("topic create x --config retention.msec=1").contains("retention.ms"));
@@ -125,7 +125,10 @@ fn topics(shell: &Shell) {
     assert_eq!(told["configs"], serde_json::json!({ "max.message.bytes": "2000" }));
     assert!(shell.refused("topic alter orders --partitions 2").contains("INVALID_PARTITIONS"));
     assert!(shell.refused("topic alter orders --replicas 2").contains("add nodes first"));
-    assert!(shell.refused("topic alter orders").contains("--partitions"), "the error must list the settings that can be changed");
+    assert!(
+        shell.refused("topic alter orders").contains("--partitions"),
+        "the error must list the settings that can be changed"
+    );
     assert!(shell.refused("topic describe order").contains("there is no topic 'order' (there is 'orders')"));
 
     assert_eq!(shell.done("topic delete orders"), "topic orders is deleted\n");
@@ -198,7 +201,9 @@ fn pipes(shell: &Shell) {
         assert_eq!(read, line);
     }
     drop(output);
-    let status = consumer.wait(TIMEOUT).expect("the consumer exits when its output is closed, even if no record arrives");
+    let status = consumer
+        .wait(TIMEOUT)
+        .expect("the consumer exits when its output is closed, even if no record arrives");
     let mut said = String::new();
     std::io::Read::read_to_string(&mut consumer.child().stderr.take().expect("a pipe"), &mut said)
         .expect("text");
@@ -208,7 +213,8 @@ fn pipes(shell: &Shell) {
 
     for line in ["topic list", "consume numbers --from beginning", "topic --help"] {
         let mut command = shell.command(line);
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts");
+        let mut child =
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts");
         drop(child.stdout.take());
         let output = child.wait_with_output().expect("the command exits");
         assert!(output.stderr.is_empty(), "{line}: {output:?}");
@@ -218,7 +224,7 @@ fn pipes(shell: &Shell) {
 fn refusals(shell: &Shell) {
     for line in ["produce nowhere", "consume nowhere"] {
         let said = shell.refused(line);
-        let remedy = format!("make it with: chronik-server topic create nowhere --bootstrap {}", shell.0);
+        let remedy = format!("create it with: chronik-server topic create nowhere --bootstrap {}", shell.0);
         assert!(said.contains("there is no topic 'nowhere'") && said.contains(&remedy), "{said}");
     }
     assert!(!shell.done("topic list").contains("nowhere"), "the failed commands created no topic");
@@ -234,8 +240,9 @@ fn refusals(shell: &Shell) {
     // A mistyped value or environment variable prevents startup. The subcommand `start` is optional.
     let mut server = Command::new(server_binary());
     server.args(["--kafka", "127.0.0.1:0", "--log", "inof"]);
-    let said =
-        |command: &mut Command| String::from_utf8(command.output().expect("the command starts").stderr).expect("text");
+    let said = |command: &mut Command| {
+        String::from_utf8(command.output().expect("the command starts").stderr).expect("text")
+    };
     assert!(said(&mut server).ends_with("did you mean info?\n"));
     let variable = said(server.env(["CHRONIK", "DATADIR"].join("_"), "x"));
     assert!(variable.ends_with("did you mean CHRONIK_DATA_DIR?\n"), "{variable}");
@@ -249,7 +256,7 @@ fn refusals(shell: &Shell) {
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("line 2 is not stored: MESSAGE_TOO_LARGE"), "{said}");
     assert!(said.contains("line 3 is not stored: no ':' between key and value"), "{said}");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "2 record(s) stored in small, 2 not\n");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "2 record(s) stored in small, 2 not stored\n");
     assert_eq!(shell.done("consume small --until-end"), "1\n4\n");
 }
 

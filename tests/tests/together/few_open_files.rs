@@ -84,7 +84,10 @@ fn clients_beyond_the_limit_are_refused_and_the_others_served() {
     produce(&mut first, "served", 0, 0);
     broker.wait_for_file("served", 0, value(0, 0).as_bytes());
     let log = broker.log();
-    assert!(log.contains("connection refused") && log.contains("LimitNOFILE"), "the server log must say how to raise the limit:\n{log}");
+    assert!(
+        log.contains("connection refused") && log.contains("LimitNOFILE"),
+        "the server log must say how to raise the limit:\n{log}"
+    );
     assert!(
         log.matches("connection refused").count() < 5,
         "the rejection is not logged for every client:\n{log}"

@@ -50,7 +50,10 @@ fn metadata_names_the_leader_that_raft_elected() {
     for (partition, leader) in cluster.wait_led(TOPIC, SETTLE_TIMEOUT) {
         let read = read_all(&mut cluster.connect(leader), TOPIC, partition).expect("readable").len();
         let least = produced[usize::try_from(partition).expect("a small number")];
-        assert!(read >= least, "partition {partition}: {least} records were acknowledged, but only {read} are stored");
+        assert!(
+            read >= least,
+            "partition {partition}: {least} records were acknowledged, but only {read} are stored"
+        );
     }
     report(&format!(
         "{produced:?} records per partition; {not_first} partitions had a leader other than their first \
@@ -90,8 +93,10 @@ fn produce_everywhere(cluster: &mut Cluster, produced: &mut [usize; 3]) {
                 std::thread::sleep(Duration::from_millis(10));
             }
             if refusals.len() > 1 {
-                report(&format!("node {id}, partition {partition}: rejected with {refusals:?} before the record was \
-                     accepted"));
+                report(&format!(
+                    "node {id}, partition {partition}: rejected with {refusals:?} before the record was \
+                     accepted"
+                ));
             }
         }
     }

@@ -106,7 +106,11 @@ fn shows(cluster: &mut Cluster, known: &[i32]) {
         (kind.into(), (known.len() == PARTITIONS as usize).then(|| sum(offset)).into())
     });
     let expected = (series.collect(), sums.to_vec());
-    assert!(soon(TIMEOUT, || shown(cluster) == expected), "found {:#?}\nexpected {expected:#?}", shown(cluster));
+    assert!(
+        soon(TIMEOUT, || shown(cluster) == expected),
+        "found {:#?}\nexpected {expected:#?}",
+        shown(cluster)
+    );
 }
 
 #[test]

@@ -37,7 +37,10 @@ fn check(broker: &Broker, topic: &str, count: u64) {
     let read = read_all(&mut broker.connect(), topic, 0).expect("the partition can be read");
     assert_eq!(read.len() as u64, count);
     let is_right = |(number, value_read): (u64, &[u8])| value_read == value(number);
-    assert!((0..).zip(read.iter().map(|record| &record.value[..])).all(is_right), "every value must be read back unchanged");
+    assert!(
+        (0..).zip(read.iter().map(|record| &record.value[..])).all(is_right),
+        "every value must be read back unchanged"
+    );
 }
 
 /// Returns the sum of a metric over all shards.

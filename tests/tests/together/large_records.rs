@@ -38,7 +38,10 @@ fn produce(connection: &mut Connection, value: &[u8], offset: i64) {
 fn check(connection: &mut Connection, values: &[&[u8]]) {
     let read = read_all(connection, TOPIC, 0).expect("the partition can be read");
     assert_eq!(read.len(), values.len());
-    assert!(read.iter().zip(values).all(|(record, value)| record.value == **value), "every value must be read back unchanged");
+    assert!(
+        read.iter().zip(values).all(|(record, value)| record.value == **value),
+        "every value must be read back unchanged"
+    );
 }
 
 #[test]

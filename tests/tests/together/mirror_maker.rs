@@ -65,7 +65,9 @@ fn a_copy_has_each_record_once() {
         })
     };
     eventually("the mirrored topic is created", COPY_TIMEOUT, || has("here.orders"));
-    eventually("the first records are copied", COPY_TIMEOUT, || committed_lines(&to.address(), "here.orders").len() >= 2000);
+    eventually("the first records are copied", COPY_TIMEOUT, || {
+        committed_lines(&to.address(), "here.orders").len() >= 2000
+    });
     write(2000..30_000);
     drop(mirror);
 
@@ -74,5 +76,9 @@ fn a_copy_has_each_record_once() {
         committed_lines(&to.address(), "here.orders").last() == wanted(30_000).last()
     });
     let copied = committed_lines(&to.address(), "here.orders");
-    assert!(copied == wanted(30_000), "the mirrored topic has {} records, but must have each record exactly once", copied.len());
+    assert!(
+        copied == wanted(30_000),
+        "the mirrored topic has {} records, but must have each record exactly once",
+        copied.len()
+    );
 }

@@ -103,7 +103,8 @@ impl Network {
     }
 
     fn spawn(&self, id: usize, name: &str, line: &str) -> Process {
-        Process::start(name, &mut inside(id, line), &self.directory.path().join(name)).expect("the process starts")
+        Process::start(name, &mut inside(id, line), &self.directory.path().join(name))
+            .expect("the process starts")
     }
 
     fn node(&self, id: usize) -> Process {

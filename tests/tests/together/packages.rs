@@ -50,7 +50,9 @@ fn the_main_job(programs: &Path, config: &Path) {
     command.env_clear().current_dir(directory.path()).arg("start").arg("--config").arg(config);
     command.arg("--data-dir").arg(directory.path().join("data")).args(["--kafka", &kafka, "--admin", &admin]);
     let mut node = Process::start("chronik-server", &mut command, &log).expect("the broker starts");
-    eventually("the node accepts connections", Duration::from_secs(20), || std::net::TcpStream::connect(&kafka).is_ok());
+    eventually("the node accepts connections", Duration::from_secs(20), || {
+        std::net::TcpStream::connect(&kafka).is_ok()
+    });
 
     let client = |words: &[&str]| {
         let mut command = Command::new(&server);
@@ -93,8 +95,8 @@ fn packages_work_outside_the_checkout() {
     {
         assert!(root.join(file).is_file(), "{file} is in the package");
     }
-    let unit =
-        std::fs::read_to_string(root.join("usr/lib/systemd/system/chronik.service")).expect("the unit file exists");
+    let unit = std::fs::read_to_string(root.join("usr/lib/systemd/system/chronik.service"))
+        .expect("the unit file exists");
     assert!(
         unit.contains("ExecStart=/usr/bin/chronik-server start --config /etc/chronik/node.toml"),
         "{unit}"

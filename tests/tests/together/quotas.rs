@@ -63,7 +63,10 @@ fn producer_quota_applies_to_one_connection_and_to_many_together() {
             }
         });
         let took = began.elapsed();
-        assert!(took > least(round * 200, connections), "{connections} connections were not throttled enough: finished after {took:?}");
+        assert!(
+            took > least(round * 200, connections),
+            "{connections} connections were not throttled enough: finished after {took:?}"
+        );
     }
 }
 
@@ -94,7 +97,10 @@ fn a_batch_larger_than_the_quota_is_fetched() {
     connection.produce(TOPIC, 0, batch(&[vec![7; 100_000]])).expect("a response");
     limit(&mut connection, Some(CLIENT), "consumer_byte_rate", 1_000.0);
     let answer = connection.fetch(TOPIC, 0, 0, 10_000).expect("a response");
-    assert!(answer.record_bytes() > 100_000, "the fetch must return the batch, although it is a hundred seconds' worth of quota");
+    assert!(
+        answer.record_bytes() > 100_000,
+        "the fetch must return the batch, although it is a hundred seconds' worth of quota"
+    );
 }
 
 /// Creates a topic of twenty partitions. Returns the error code and the throttle time.
@@ -116,11 +122,17 @@ fn topic_creation_over_quota_is_rejected_or_throttled() {
     create(&mut connection, TOPIC, 1, &[]);
     limit(&mut connection, Some(CLIENT), "controller_mutation_rate", 0.01);
     let (code, wait_ms) = make(&broker, "older", 5);
-    assert!(code == 0 && wait_ms > 1_000_000, "version 5 must succeed and be throttled, but got error code {code} and a throttle time of \
-         {wait_ms} ms");
+    assert!(
+        code == 0 && wait_ms > 1_000_000,
+        "version 5 must succeed and be throttled, but got error code {code} and a throttle time of \
+         {wait_ms} ms"
+    );
     let (code, wait_ms) = make(&broker, "newer", 6);
-    assert!(code == 89 && wait_ms > 1_000_000, "version 6 must be rejected and throttled, but got error code {code} and a throttle time of \
-         {wait_ms} ms");
+    assert!(
+        code == 89 && wait_ms > 1_000_000,
+        "version 6 must be rejected and throttled, but got error code {code} and a throttle time of \
+         {wait_ms} ms"
+    );
 }
 
 #[test]
@@ -132,5 +144,8 @@ fn connection_creation_rate_is_limited() {
         broker.connect().metadata_all().expect("a response");
     }
     let took = began.elapsed();
-    assert!(took > Duration::from_millis(2_700), "forty connections at a limit of ten per second took only {took:?}");
+    assert!(
+        took > Duration::from_millis(2_700),
+        "forty connections at a limit of ten per second took only {took:?}"
+    );
 }

@@ -37,7 +37,8 @@ fn readme_is_short_and_begins_with_how_to_run_the_broker() {
     let gate = std::fs::read_to_string(paths::repository().join(".ci/run")).expect(".ci/run can be read");
     assert!(gate.contains(test), ".ci/run runs the README's test command");
     // The program that bench/compare starts is tested by tests/bench_compare.rs.
-    let compare = std::fs::read_to_string(paths::repository().join("bench/compare")).expect("bench/compare can be read");
+    let compare = std::fs::read_to_string(paths::repository().join("bench/compare"))
+        .expect("bench/compare can be read");
     assert!(compare.contains("-p chronik-tests --bin compare"), "{compare}");
 }
 
@@ -77,7 +78,10 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
             "the page does not list the {kind} {series}"
         );
     }
-    assert!(directory.path().join("chronik-data/meta.properties").exists(), "the default data directory must be ./chronik-data");
+    assert!(
+        directory.path().join("chronik-data/meta.properties").exists(),
+        "the default data directory must be ./chronik-data"
+    );
     server.signal(libc::SIGINT);
     let status = server.wait(STOP_TIMEOUT).expect("the server exits after SIGINT");
     assert!(status.success(), "the server exited with {status}");
@@ -99,7 +103,10 @@ fn three_nodes_start_and_are_inspected_as_the_page_shows() {
         Process::start("chronik-server", &mut command, &log).expect("the node starts")
     };
     let mut nodes: Vec<Process> = starts.iter().enumerate().map(start).collect();
-    let looks = blocks.iter().find(|block| block[0].contains("cluster health")).expect("the page shows `cluster health`");
+    let looks = blocks
+        .iter()
+        .find(|block| block[0].contains("cluster health"))
+        .expect("the page shows `cluster health`");
     let look = |line: &str| Command::new("sh").args(["-c", &here(line)]).output().expect("sh starts");
     eventually("the three nodes are healthy", START_TIMEOUT, || look(&looks[0]).status.success());
     let outputs: Vec<String> =

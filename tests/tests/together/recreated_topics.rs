@@ -82,7 +82,9 @@ fn an_offset_of_the_old_topic_is_not_committed_for_the_new_one() {
     assert_eq!(writer.end(true), 0);
     for _ in 0..2 {
         let mut reader = broker.connect();
-        eventually("the offset of the other topic is committed", TIMEOUT, || position(&mut reader, "readers", "other", true) == (0, 7));
+        eventually("the offset of the other topic is committed", TIMEOUT, || {
+            position(&mut reader, "readers", "other", true) == (0, 7)
+        });
         assert_eq!(position(&mut reader, "readers", "orders", true), (0, -1));
         broker.kill();
         broker.restart();

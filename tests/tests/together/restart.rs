@@ -97,7 +97,10 @@ fn topics_survive_many_restarts() {
         }
     }
     let names = broker.connect().metadata_all().expect("metadata").topics;
-    assert!(names.iter().filter(|topic| !topic.is_internal).count() == TOPICS.len(), "no other topics may exist");
+    assert!(
+        names.iter().filter(|topic| !topic.is_internal).count() == TOPICS.len(),
+        "no other topics may exist"
+    );
 }
 
 /// Rule 20: changing the number of shards preserves every record, after both clean stops and kills.
@@ -165,7 +168,10 @@ fn a_directory_in_use_is_refused() {
     second.spawn();
     let (status, log) = second.wait_for_refusal(Duration::from_secs(10));
     assert!(!status.success(), "the second broker must exit with a failure status:\n{log}");
-    assert!(log.contains("data directory") || log.contains("in use"), "the error must state the reason:\n{log}");
+    assert!(
+        log.contains("data directory") || log.contains("in use"),
+        "the error must state the reason:\n{log}"
+    );
     check_alive(&first);
 }
 

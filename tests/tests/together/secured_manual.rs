@@ -27,10 +27,13 @@ fn three_secured_nodes_start_as_the_page_shows() {
         command.output().expect("sh starts")
     };
     let blocks = Page::at("core/docs/security.md").commands();
-    let nodes = blocks.iter().find(|block| block[0].contains("security init")).expect("the page shows three nodes");
+    let nodes =
+        blocks.iter().find(|block| block[0].contains("security init")).expect("the page shows three nodes");
     assert!(nodes.len() <= 5, "the page must need at most five commands: {nodes:?}");
     let (starts, others): (Vec<&String>, Vec<&String>) = nodes.iter().partition(|line| line.ends_with('&'));
-    let [init, health] = others[..] else { panic!("expected `security init`, the start commands and a health check: {nodes:?}") };
+    let [init, health] = others[..] else {
+        panic!("expected `security init`, the start commands and a health check: {nodes:?}")
+    };
     let made = shell(init);
     assert!(made.status.success(), "{init}: {made:?}");
     let start = |(number, line): (usize, &&String)| {

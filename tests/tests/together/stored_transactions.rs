@@ -60,7 +60,9 @@ fn stored_transactions_open_intact_and_can_be_completed() {
     for _ in 0..2 {
         let mut reader = broker.connect();
         reader.ensure_topic("orders");
-        eventually("the transaction is committed", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 6);
+        eventually("the transaction is committed", TIMEOUT, || {
+            end_offset(&mut reader, "orders", COMMITTED) == 6
+        });
         assert_eq!(fetch(&mut reader, "orders", 0, 0), (6, true, vec![2]));
         eventually("the offset commit is visible", TIMEOUT, || {
             position(&mut reader, "readers", "orders", true) == (0, 2)

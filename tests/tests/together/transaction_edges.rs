@@ -40,10 +40,14 @@ fn a_reader_waits_at_the_oldest_open_transaction() {
 
     // Offset 3 is the first transaction's marker, and offset 4 the second's.
     assert_eq!(other.end(false), 0);
-    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 5);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || {
+        end_offset(&mut reader, "orders", COMMITTED) == 5
+    });
     assert_eq!(other.write("orders", "5"), 0);
     assert_eq!(other.end(true), 0);
-    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 7);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || {
+        end_offset(&mut reader, "orders", COMMITTED) == 7
+    });
     for (offset, aborted) in [(0, vec![1]), (1, vec![1]), (2, vec![1]), (4, vec![1]), (5, vec![])] {
         assert_eq!(fetch(&mut reader, "orders", offset, 0), (7, true, aborted), "from {offset}");
     }
@@ -62,7 +66,9 @@ fn a_zombie_writes_nothing() {
     assert_eq!(old.write("orders", "late"), ErrorCode::InvalidProducerEpoch as i16);
     assert_eq!(old.end(true), ErrorCode::ProducerFenced as i16);
     // The old producer's records are aborted.
-    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || {
+        end_offset(&mut reader, "orders", COMMITTED) == 2
+    });
     assert_eq!(fetch(&mut reader, "orders", 0, 0), (2, true, vec![0]));
 
     // Send a delayed record after its transaction has ended, and again after the next one has begun.
@@ -121,7 +127,9 @@ fn deleting_a_topic_keeps_the_transaction_open_and_the_recreated_topic_gets_no_m
     delete(&mut reader, "gone");
     create(&mut reader, "gone", 1, &[]);
     assert_eq!(writer.end(true), 0);
-    eventually("the transaction is committed in the remaining topic", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 2);
+    eventually("the transaction is committed in the remaining topic", TIMEOUT, || {
+        end_offset(&mut reader, "orders", COMMITTED) == 2
+    });
     assert_eq!(writer.write("orders", "1"), 0, "the producer can continue");
     assert_eq!(end_offset(&mut reader, "gone", UNCOMMITTED), 0);
 }
@@ -147,7 +155,9 @@ fn delete_records_keeps_the_transaction_open() {
     // The rest of the transaction is still open.
     assert_eq!(fetch(&mut reader, "orders", 2, 0), (2, false, vec![]));
     assert_eq!(writer.end(false), 0);
-    eventually("the last stable offset reaches the log end", TIMEOUT, || end_offset(&mut reader, "orders", COMMITTED) == 4);
+    eventually("the last stable offset reaches the log end", TIMEOUT, || {
+        end_offset(&mut reader, "orders", COMMITTED) == 4
+    });
     let (_, records, aborted) = fetch(&mut reader, "orders", 2, 0);
     assert!(records && aborted.len() == 1, "the rest of the transaction must be aborted: {aborted:?}");
 }

@@ -23,13 +23,15 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn begin(cluster: &Cluster, name: &str, mut program: Command) -> Process {
     program.args(["transact", &cluster.bootstrap(), "written", &PARTITIONS.to_string()]);
-    let output = std::fs::File::create(cluster.directory().join(name)).expect("the output file can be created");
+    let output =
+        std::fs::File::create(cluster.directory().join(name)).expect("the output file can be created");
     Process::spawn(name, program.stdin(Stdio::piped()).stdout(output)).expect("the program starts")
 }
 
 /// Returns the number of transactions that a client has committed.
 fn sent(cluster: &Cluster, name: &str) -> usize {
-    let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
+    let printed =
+        std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
     // The last line may be half written.
     let whole = printed.rsplit_once('\n').map_or("", |(whole, _)| whole);
     let mut counts = whole.lines().filter_map(|line| line.strip_prefix("sent ")?.parse().ok());
@@ -87,7 +89,8 @@ fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     }
     for (writer, (_, name)) in std::iter::zip(&mut writers, clients) {
         let status = writer.wait(Duration::from_secs(60)).expect("the program stops when told to");
-        let printed = std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
+        let printed =
+            std::fs::read_to_string(cluster.directory().join(name)).expect("the client's output can be read");
         assert!(status.success(), "{name} exited with {status}:\n{printed}");
     }
     // The broker responds to EndTxn before the markers are written, so wait for the last records. A timeout

@@ -39,7 +39,9 @@ fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
         let early_acks =
             || (1..=3).map(|id| http::metric(&cluster.admin_address(id), EARLY_ACKS)).sum::<f64>();
         let before = early_acks();
-        eventually("batches are acknowledged before their sync", FORM_TIMEOUT, || early_acks() > before + 10.0);
+        eventually("batches are acknowledged before their sync", FORM_TIMEOUT, || {
+            early_acks() > before + 10.0
+        });
         // Pause the nodes first, so that they all stop at the same moment.
         killed.iter().for_each(|id| cluster.pause(*id));
         killed.iter().for_each(|id| cluster.kill(*id));

@@ -212,7 +212,11 @@ fn a_wrong_max_timestamp_is_found_under_every_codec() {
             store_crc(&mut batch);
             assert_eq!(must_open(&batch, &limits(), false), name != "none");
             let info = validate_produced(&batch, &limits()).unwrap();
-            assert_eq!(info.max_timestamp, GOLDEN_MS + 5, "codec {name}, max timestamp {wrong} in the header");
+            assert_eq!(
+                info.max_timestamp,
+                GOLDEN_MS + 5,
+                "codec {name}, max timestamp {wrong} in the header"
+            );
             store_max_timestamp(&mut batch, &info);
             assert_eq!(batch, golden(name));
         }

@@ -66,7 +66,10 @@ fn truncated_payloads_and_trailing_bytes_are_corruption() {
         for cut in [1, 2, 5, payload.len() / 2, payload.len() - 1] {
             let cut_short = &payload[..payload.len() - cut];
             let found = decompress(codec, cut_short, &DecompressCaps::default());
-            assert!(matches!(found, Err(CompressError::Damaged { .. })), "{codec:?} with the last {cut} bytes removed");
+            assert!(
+                matches!(found, Err(CompressError::Damaged { .. })),
+                "{codec:?} with the last {cut} bytes removed"
+            );
         }
         let mut trailed = payload.clone();
         trailed.extend_from_slice(b"tail");

@@ -24,8 +24,15 @@ fn exercise(disk: &dyn Disk, root: &Path) {
     assert_eq!(file.read_exact_at(&mut read, 4).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     file.fdatasync().unwrap();
     mapping.populate(0..14).unwrap();
-    assert_eq!(mapping.bytes(3..14), b"hello world", "a mapping shows bytes that were written after it was created");
-    assert!(mapping.populate(0..16 << 10).is_err(), "populating beyond the end of the file is an error, not a SIGBUS");
+    assert_eq!(
+        mapping.bytes(3..14),
+        b"hello world",
+        "a mapping shows bytes that were written after it was created"
+    );
+    assert!(
+        mapping.populate(0..16 << 10).is_err(),
+        "populating beyond the end of the file is an error, not a SIGBUS"
+    );
 
     // More slices than one system call accepts, ending in the middle of a page.
     let slices: Vec<&[u8]> = (0..3000).map(|number| [&b"abc"[..], b"", b"defgh"][number % 3]).collect();
@@ -212,7 +219,10 @@ fn readers_see_writes_that_bypass_the_page_cache() {
                 let start = from / BLOCK_BYTES * BLOCK_BYTES;
                 let blocks = &mut buffer.as_mut_bytes()[..(to - start).next_multiple_of(BLOCK_BYTES)];
                 let count = file.read_past_cache_at(blocks, start as u64).unwrap();
-                assert!(count >= to - start, "reading {from}..{to} of {end} written bytes returned only {count} bytes");
+                assert!(
+                    count >= to - start,
+                    "reading {from}..{to} of {end} written bytes returned only {count} bytes"
+                );
                 assert!(
                     blocks[from - start..to - start] == *bytes_at(from, to - from),
                     "uncached read of {from}..{to}, with {end} bytes written"
@@ -220,11 +230,17 @@ fn readers_see_writes_that_bypass_the_page_cache() {
             }
             mapping.populate(from..to).unwrap();
             assert!(mapping.resident_bytes(from..to) > 0, "populated pages are resident");
-            assert!(mapping.bytes(from..to) == bytes_at(from, to - from), "mapped read of {from}..{to}, with {end} bytes written");
+            assert!(
+                mapping.bytes(from..to) == bytes_at(from, to - from),
+                "mapped read of {from}..{to}, with {end} bytes written"
+            );
             if rng.random_bool(0.5) {
                 mapping.release(from..to);
             }
-            assert!(mapping.bytes(from..to) == bytes_at(from, to - from), "second mapped read of {from}..{to}, with {end} bytes written");
+            assert!(
+                mapping.bytes(from..to) == bytes_at(from, to - from),
+                "second mapped read of {from}..{to}, with {end} bytes written"
+            );
         }
     };
     std::thread::scope(|threads| {

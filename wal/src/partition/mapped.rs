@@ -105,13 +105,19 @@ pub(super) struct Held {
 impl Held {
     /// Brings a held part of the file into memory. Blocks.
     pub(super) fn populate(&self, range: Range<usize>) -> std::io::Result<()> {
-        assert!(self.range.start <= range.start && range.end <= self.range.end, "the range to load is within the held range");
+        assert!(
+            self.range.start <= range.start && range.end <= self.range.end,
+            "the range to load is within the held range"
+        );
         self.log.map.populate(range)
     }
 
     /// Returns bytes from the held range.
     pub(super) fn bytes(&self, range: Range<usize>) -> &[u8] {
-        assert!(self.range.start <= range.start && range.end <= self.range.end, "the range to read is within the held range");
+        assert!(
+            self.range.start <= range.start && range.end <= self.range.end,
+            "the range to read is within the held range"
+        );
         self.log.map.bytes(range)
     }
 }
@@ -228,7 +234,10 @@ mod tests {
         for number in 1..=IDLE_WINDOWS_MAX {
             drop(log.hold(number * WINDOW_BYTES..number * WINDOW_BYTES + 1));
         }
-        assert!(noting.released.lock().unwrap().is_empty(), "the oldest idle window is held again, so it is not released");
+        assert!(
+            noting.released.lock().unwrap().is_empty(),
+            "the oldest idle window is held again, so it is not released"
+        );
         drop(held);
         assert_eq!(
             noting.released.lock().unwrap().len(),

@@ -326,7 +326,11 @@ mod tests {
         assert!(first.addr().is_multiple_of(BLOCK_BYTES) && lent[0].as_ref().len() == BUFFER_BYTES);
         let last = lent.pop();
         drop(lent);
-        assert_eq!(lock(&buffers.kept).len(), BUFFERS_MAX - 1, "all free buffers are kept while one is in use");
+        assert_eq!(
+            lock(&buffers.kept).len(),
+            BUFFERS_MAX - 1,
+            "all free buffers are kept while one is in use"
+        );
         drop(last);
         assert_eq!(lock(&buffers.kept).len(), BUFFERS_KEPT_MAX);
         assert_eq!(buffers.out(), 0);
@@ -349,10 +353,19 @@ mod tests {
         let buffers = ReadBuffers::default();
         buffers.keep_ahead(7, piece(5_000));
         assert!(buffers.take_ahead(8, &(5_000..600_000)).is_none(), "the piece belongs to another segment");
-        assert!(buffers.take_ahead(7, &(4_000..600_000)).is_none(), "the requested range begins before the piece");
-        assert!(buffers.take_ahead(7, &(900_000..1_900_000)).is_none(), "the piece covers too little of the requested range");
+        assert!(
+            buffers.take_ahead(7, &(4_000..600_000)).is_none(),
+            "the requested range begins before the piece"
+        );
+        assert!(
+            buffers.take_ahead(7, &(900_000..1_900_000)).is_none(),
+            "the piece covers too little of the requested range"
+        );
         assert!(buffers.take_ahead(7, &(5_000..600_000)).is_some());
-        assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_some(), "the rest of the piece is still available");
+        assert!(
+            buffers.take_ahead(7, &(600_000..1_600_000)).is_some(),
+            "the rest of the piece is still available"
+        );
         assert!(buffers.take_ahead(7, &(600_000..1_600_000)).is_none(), "the piece was fully consumed");
         buffers.keep_ahead(7, piece(5_000));
         buffers.keep_ahead(7, piece(900_000));

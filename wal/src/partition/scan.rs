@@ -64,7 +64,10 @@ impl Scan<'_> {
         self.log.checked(position, &info)?;
         let term = info.leader_epoch.term().filter(|term| *term >= self.shape.last_term);
         let Some(term) = term else {
-            let what = format!("a batch has leader epoch {}, which is below the preceding term {}", info.leader_epoch, self.shape.last_term);
+            let what = format!(
+                "a batch has leader epoch {}, which is below the preceding term {}",
+                info.leader_epoch, self.shape.last_term
+            );
             return Err(self.log.damaged(position, what));
         };
         if let Some(runs) = self.exact {

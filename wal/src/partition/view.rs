@@ -86,7 +86,10 @@ impl LogView {
         let parsed = peek(self.bytes(position..header)?);
         let info = parsed.map_err(|error| self.damaged(position, error.to_string()))?;
         if position + info.size_bytes as u64 > self.end {
-            let what = format!("a batch of {} bytes extends beyond the end of the segment at byte {}", info.size_bytes, self.end);
+            let what = format!(
+                "a batch of {} bytes extends beyond the end of the segment at byte {}",
+                info.size_bytes, self.end
+            );
             return Err(self.damaged(position, what));
         }
         if info.base_offset < offset_min || info.leader_epoch.term().is_none() {

@@ -416,9 +416,17 @@ fn transaction_starts_only_after_verification() {
     assert_eq!(table.check(&first), ProducerCheck::NotAdmitted, "the verification is still pending");
     assert!(!table.grant_admission(7, number + 1) && table.grant_admission(7, number));
     assert_eq!(table.check(&first), ProducerCheck::New);
-    assert_eq!(table.check(&in_transaction(7, 1, 0, 0)), ProducerCheck::NotAdmitted, "the verification was for another epoch");
+    assert_eq!(
+        table.check(&in_transaction(7, 1, 0, 0)),
+        ProducerCheck::NotAdmitted,
+        "the verification was for another epoch"
+    );
     table.propose(&first, RaftIndex(1), TERM);
-    assert_eq!(table.check(&in_transaction(7, 0, 1, 1)), ProducerCheck::New, "the transaction is open as soon as its first batch is proposed");
+    assert_eq!(
+        table.check(&in_transaction(7, 0, 1, 1)),
+        ProducerCheck::New,
+        "the transaction is open as soon as its first batch is proposed"
+    );
     assert_eq!(table.check(&batch(7, 0, 1, 1, 1)), ProducerCheck::OutsideTransaction);
     assert_eq!(table.first_open(), None, "readers see only applied state");
     table.apply(&first, RaftIndex(1), 0);
@@ -529,10 +537,18 @@ fn an_open_transaction_is_never_forgotten() {
     // If the partition log has lost its end, the remaining records determine which transactions are open.
     let mut cut = read.clone();
     cut.forget_from(KafkaOffset(9), KafkaOffset(0));
-    assert_eq!(cut.first_open(), None, "the transaction is forgotten, because a replay of the partition log restores it");
+    assert_eq!(
+        cut.first_open(),
+        None,
+        "the transaction is forgotten, because a replay of the partition log restores it"
+    );
     cut = read;
     cut.forget_from(KafkaOffset(9), KafkaOffset(5));
-    assert_eq!(cut.first_open(), Some(KafkaOffset(0)), "the transaction stays open, because a replay cannot restore it");
+    assert_eq!(
+        cut.first_open(),
+        Some(KafkaOffset(0)),
+        "the transaction stays open, because a replay cannot restore it"
+    );
 }
 
 /// Offsets that are committed in a transaction have no sequence numbers.

@@ -169,8 +169,7 @@ fn finish_group(
             continue;
         }
         if index.0 != last.0.saturating_add(1) {
-            let reason =
-                format!("entries {} to {} are missing from the WAL", last.0.saturating_add(1), index);
+            let reason = format!("entries are missing from the WAL: index {index} follows index {last}");
             damage.damage(group, reason);
             stranded.push(location);
             continue;

@@ -96,7 +96,10 @@ fn what_recovery_saw_survives_a_power_cut() {
     let file = rig.disk.open(&turn.path, OpenMode::ReadWrite).unwrap();
     file.write_all_at(&turn.encode(), turn.position).unwrap();
     let killed = rig.disk.crash(Survival::SyncedOnly);
-    assert!(recover(&killed, &small_config()).unwrap().groups.is_empty(), "the WAL write was not synced, so a power failure loses it");
+    assert!(
+        recover(&killed, &small_config()).unwrap().groups.is_empty(),
+        "the WAL write was not synced, so a power failure loses it"
+    );
     // Keep using the same disk, because only the process died.
     let seen = recover(&rig.disk, &small_config()).unwrap();
     assert_eq!(seen.groups[&A].entries.len(), 1);
@@ -316,7 +319,10 @@ fn lost_segment_or_segment_end_is_detected_by_every_later_startup() {
         rig.disk.flip_bit(&slot(number), if is_header { 17 } else { end - BLOCK as u64 + 20 }, 1);
         for starts in 0..3 {
             let damage = recover(&rig.disk, &small_config()).unwrap().damage;
-            assert!(damage.reason(B).is_some(), "slot {number}, header corrupted: {is_header}, after {starts} startups");
+            assert!(
+                damage.reason(B).is_some(),
+                "slot {number}, header corrupted: {is_header}, after {starts} startups"
+            );
             rig = start(&rig.disk);
         }
         rig.remove(B);
@@ -423,7 +429,7 @@ fn gap_in_a_groups_entries_is_corruption() {
     rig.entry(A, RaftIndex(3), 1, 10);
     rig.drain().unwrap();
     let recovered = recover(&rig.disk, &small_config()).unwrap();
-    assert!(recovered.damage.reason(A).unwrap().contains("2 to 3"));
+    assert!(recovered.damage.reason(A).unwrap().contains("index 3 follows index 1"));
     assert_eq!(recovered.groups[&A].entries.len(), 1, "only the entries before the gap are kept");
 }
 

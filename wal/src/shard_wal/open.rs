@@ -45,7 +45,7 @@ impl ShardWal {
         };
         let segment = Segment { sequence: recovered.next_sequence, slot: slot.slot, len };
         let oldest_live = live.first().map_or(segment.sequence, |oldest| oldest.sequence);
-        create_dirs_durably(disk, &config.directory).map_err(WalError::io("making", &config.directory))?;
+        create_dirs_durably(disk, &config.directory).map_err(WalError::io("creation", &config.directory))?;
         let path = slot_path(&config.directory, segment.slot);
         // If a live segment already has the format with direct writes, earlier releases cannot read the WAL
         // anyway, so the new segment may use that format too.

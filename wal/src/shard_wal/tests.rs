@@ -84,7 +84,10 @@ fn removal_and_replacement_state_always_share_one_write() {
             written = rig.wal.start_turn().unwrap();
         }
         let kinds: Vec<FrameKind> = written.frames.iter().map(|frame| frame.info.kind).collect();
-        assert!(kinds.ends_with(&[FrameKind::Removed, FrameKind::State]), "first entry of {filled} bytes, state of {length} bytes: the write holds {kinds:?}");
+        assert!(
+            kinds.ends_with(&[FrameKind::Removed, FrameKind::State]),
+            "first entry of {filled} bytes, state of {length} bytes: the write holds {kinds:?}"
+        );
     }
 }
 

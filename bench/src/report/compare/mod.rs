@@ -285,7 +285,12 @@ pub fn render(comparison: &Comparison) -> String {
         }
     }
     if !comparison.incidental.is_empty() {
-        let _ = writeln!(text, "{:<16} {} (no effect on the results)", "also changed", comparison.incidental.join(", "));
+        let _ = writeln!(
+            text,
+            "{:<16} {} (no effect on the results)",
+            "also changed",
+            comparison.incidental.join(", ")
+        );
     }
     text
 }

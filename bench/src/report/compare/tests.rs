@@ -180,7 +180,10 @@ fn the_runs_of_a_scenario_are_compared_by_name() {
     assert!(said(&single, Planned::Scenario(&other)).contains("a single run"));
     other[0].options = options("consume");
     let text = said(&scenario, Planned::Scenario(&other));
-    assert!(text.contains("run \"small\": the earlier run used produce mode, but this run uses consume mode"), "{text}");
+    assert!(
+        text.contains("run \"small\": the earlier run used produce mode, but this run uses consume mode"),
+        "{text}"
+    );
     assert!(said(&scenario, Planned::Single(&options("produce"))).contains("the runs of a scenario"));
 }
 

@@ -205,7 +205,11 @@ fn https_authenticates_clients_by_certificate() {
     let place = Place::new();
     let site = Site::new(https(place.identity(50), None));
     let stranger = place.client(None);
-    assert_eq!(site.secured(&stranger, "/health/live", "").unwrap().0, 200, "health probes must not need a certificate");
+    assert_eq!(
+        site.secured(&stranger, "/health/live", "").unwrap().0,
+        200,
+        "health probes must not need a certificate"
+    );
     assert_eq!(site.secured(&stranger, "/nothing", "").unwrap().0, 404);
     for path in
         ["/", "/metrics", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"]
@@ -260,7 +264,10 @@ fn users_are_authenticated_and_authorized() {
     let ask = |header: &str| site.secured(&stranger, "/v1/cluster", header).unwrap();
     assert_eq!(ask(&basic("alice", PASSWORD)).0, 200);
     let (status, answer) = ask(&basic("bob", PASSWORD));
-    assert!(status == 403 && answer.contains("User:bob does not have DESCRIBE permission on the cluster"), "{answer}");
+    assert!(
+        status == 403 && answer.contains("User:bob does not have DESCRIBE permission on the cluster"),
+        "{answer}"
+    );
     let refused =
         [basic("alice", "wrong"), basic("nobody", PASSWORD), "Authorization: Basic ~\r\n".to_owned()];
     let answers = refused.map(|header| {
@@ -272,8 +279,16 @@ fn users_are_authenticated_and_authorized() {
     assert_eq!(answers[0].0, 401);
     assert!(answers.iter().all(|answer| *answer == answers[0]), "the response does not reveal the cause");
     let long = "x".repeat(100_000);
-    assert_eq!(ask(&format!("Authorization: Bearer {long}\r\n")).0, 401, "a long token must fit in the request head");
-    assert_eq!(ask(&format!("X: {long}{long}\r\n")).0, 431, "a request head above the limit must be rejected");
+    assert_eq!(
+        ask(&format!("Authorization: Bearer {long}\r\n")).0,
+        401,
+        "a long token must fit in the request head"
+    );
+    assert_eq!(
+        ask(&format!("X: {long}{long}\r\n")).0,
+        431,
+        "a request head above the limit must be rejected"
+    );
 
     let client = |name: &str| place.client(Some(&place.authority.client(name, 5).unwrap()));
     assert_eq!(site.secured(&client("root"), "/metrics", "").unwrap().0, 200, "a super user must be allowed");

@@ -292,7 +292,10 @@ mod tests {
         let after = rebalanced(before, &layout);
         let share = f64::from(partitions) / f64::from(nodes) / f64::from(shards);
         let most = range(&after.partitions, &layout, 1).1;
-        assert!(most as f64 <= 1.25 * share + 2.0, "one shard leads {most} partitions, but the average is {share}: {case:?}");
+        assert!(
+            most as f64 <= 1.25 * share + 2.0,
+            "one shard leads {most} partitions, but the average is {share}: {case:?}"
+        );
         assert_eq!(rebalance_shards(&after, &layout), [], "{case:?}");
     }
 

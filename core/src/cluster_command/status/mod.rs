@@ -181,7 +181,10 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
         match answers.get(id) {
             _ if !node.is_up => problems.push(format!("node {id} ({}) is down", node.address)),
             Some(Err(error)) => {
-                problems.push(format!("node {id} ({}) cannot be reached from this machine: {error}", node.address));
+                problems.push(format!(
+                    "node {id} ({}) cannot be reached from this machine: {error}",
+                    node.address
+                ));
             }
             _ => {}
         }

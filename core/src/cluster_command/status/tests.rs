@@ -45,10 +45,12 @@ fn agreed() -> Answers {
 
 #[test]
 fn the_table_of_a_cluster() {
-    let lines = "cluster cid  active controller 2  nodes 3 (3 up)  partitions 2 (0 offline, 0 under-replicated, 0 \
-         reassigning)\nNODE  STATE  KAFKA    RACK  METADATA QUORUM  LEADERS  REPLICAS\n1     up     h1:9092  \
-         a     voter            1        2\n2     up     h2:9092  -     leader           1        2\n3     \
-         up     h3:9092  -     voter            0        2\n";
+    let lines = "\
+        cluster cid  active controller 2  nodes 3 (3 up)  partitions 2 (0 offline, 0 under-replicated, 0 reassigning)\n\
+        NODE  STATE  KAFKA    RACK  METADATA QUORUM  LEADERS  REPLICAS\n\
+        1     up     h1:9092  a     voter            1        2\n\
+        2     up     h2:9092  -     leader           1        2\n\
+        3     up     h3:9092  -     voter            0        2\n";
     assert_eq!(status(&three()).text, lines);
     let json = status(&three()).json;
     assert_eq!(json["nodes"][1]["metadata_group"]["voter"], true);

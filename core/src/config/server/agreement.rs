@@ -38,7 +38,8 @@ impl Settings {
                     return Err(self.error(&key, problem));
                 }
                 if let Some((other, _)) = seen.iter().find(|(_, other)| *other == endpoint) {
-                    let problem = format!("the {what} address of peer {node} is {host}:{port}, which is also {other}");
+                    let problem =
+                        format!("the {what} address of peer {node} is {host}:{port}, which is also {other}");
                     return Err(self.error(&key, problem));
                 }
                 seen.push((format!("the {what} address of peer {node}"), endpoint));

@@ -33,9 +33,10 @@ impl Settings {
                 Some((key, value)) => (key, value.to_owned()),
                 None if is_second => ("advertise", part.trim().to_owned()),
                 None => {
-                    let problem =
-                        format!("'{part}' has no key: write KEY=VALUE, and join the elements of a list with \
-                             '+', as in {MECHANISMS}=ONE+TWO");
+                    let problem = format!(
+                        "'{part}' has no key: write KEY=VALUE, and join the elements of a list with \
+                             '+', as in {MECHANISMS}=ONE+TWO"
+                    );
                     return refuse(origin, problem);
                 }
             };

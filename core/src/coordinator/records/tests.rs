@@ -150,7 +150,10 @@ fn lengths_beyond_the_record_are_refused() {
 fn every_truncated_record_is_an_error() {
     for whole in [bytes(GROUP_V3), group(3).encode().to_vec()] {
         for end in 0..whole.len() {
-            assert!(GroupValue::decode(&whole[..end]).is_err(), "a record truncated to {end} bytes must not decode");
+            assert!(
+                GroupValue::decode(&whole[..end]).is_err(),
+                "a record truncated to {end} bytes must not decode"
+            );
         }
     }
 }

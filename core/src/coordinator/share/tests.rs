@@ -146,7 +146,9 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
             log.extend_from_slice(records);
             coordinator.appended(*token, true);
         }
-        let [Action::Reply { response, .. }] = &coordinator.take_actions()[..] else { panic!("expected exactly one reply") };
+        let [Action::Reply { response, .. }] = &coordinator.take_actions()[..] else {
+            panic!("expected exactly one reply")
+        };
         assert_eq!(
             (response.error == 0).then_some(response.state.start_offset).ok_or(response.code()),
             told,

@@ -222,7 +222,11 @@ fn heartbeats_and_commits_extend_a_session_until_it_expires() {
     assert_eq!(bench.state_of("g"), "Stable");
     bench.heartbeat("g", &members[0], 1);
     bench.advance(2_000);
-    assert_eq!(bench.state_of("g"), "PreparingRebalance", "the second member sent nothing for 10 s, so its session expired");
+    assert_eq!(
+        bench.state_of("g"),
+        "PreparingRebalance",
+        "the second member sent nothing for 10 s, so its session expired"
+    );
     let (call, _) = bench.join("g", &members[0]);
     assert_eq!(joined(bench.answer(call)).members.len(), 1);
 }
@@ -236,7 +240,10 @@ fn a_member_that_waits_for_others_does_not_expire() {
         bench.advance(5_000);
         bench.heartbeat("g", &members[1], 1);
     }
-    assert!(bench.answer(waiting).is_none(), "the member must still be waiting after 50 s, although its session timeout is 10 s");
+    assert!(
+        bench.answer(waiting).is_none(),
+        "the member must still be waiting after 50 s, although its session timeout is 10 s"
+    );
     bench.join("g", &members[1]);
     assert_eq!(joined(bench.answer(waiting)).error_code, 0);
 }
@@ -295,7 +302,11 @@ fn a_rebalance_during_the_sync_phase_makes_waiting_members_rejoin() {
     assert_eq!(synced(bench.answer(waiting)).error_code, 27);
     assert_eq!(synced(bench.answer(persisting)).error_code, 27);
     bench.commit_all();
-    assert_eq!(bench.state_of("g"), "PreparingRebalance", "the late assignment of generation 1 must be ignored");
+    assert_eq!(
+        bench.state_of("g"),
+        "PreparingRebalance",
+        "the late assignment of generation 1 must be ignored"
+    );
 }
 
 #[test]

@@ -312,7 +312,9 @@ pub(super) fn coordinator(config: &GroupConfig, first_id: u128) -> GroupCoordina
 
 pub(super) fn load(coordinator: &mut GroupCoordinator, log: &[Record]) {
     for record in log {
-        coordinator.load(None, &record.key, record.value.as_deref()).expect("the coordinator must be able to load its own records");
+        coordinator
+            .load(None, &record.key, record.value.as_deref())
+            .expect("the coordinator must be able to load its own records");
     }
 }
 

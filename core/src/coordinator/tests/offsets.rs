@@ -181,15 +181,22 @@ fn a_fetch_of_stable_offsets_waits_for_the_commits_before_it() {
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
     assert!(bench.answer(fetch).is_none());
     let other = bench.send(9, fetch_request("h", &[("t", 0)], true));
-    assert!(bench.answer(other).is_some(), "a group without commits in flight must get an immediate response");
+    assert!(
+        bench.answer(other).is_some(),
+        "a group without commits in flight must get an immediate response"
+    );
     bench.commit_one();
-    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else { panic!("no OffsetFetch response") };
+    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else {
+        panic!("no OffsetFetch response")
+    };
     assert_eq!(response.groups[0].topics[0].partitions[0].committed_offset, 10);
     // If the wait times out, the consumer gets NOT_COORDINATOR and looks up the coordinator again.
     bench.send(9, commit_request("g", 11));
     let fetch = bench.send(9, fetch_request("g", &[("t", 0)], true));
     bench.advance(5_000);
-    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else { panic!("no OffsetFetch response") };
+    let Some(GroupResponse::OffsetFetch(response)) = bench.answer(fetch) else {
+        panic!("no OffsetFetch response")
+    };
     assert_eq!(response.groups[0].error_code, 16);
 }
 

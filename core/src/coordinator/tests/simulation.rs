@@ -105,7 +105,11 @@ impl Simulation {
         }
         check(&self.bench.coordinator);
         let fetched = self.bench.fetched(GROUP);
-        assert!(fetched >= self.acknowledged_offset, "the acknowledged offset {} was lost", self.acknowledged_offset);
+        assert!(
+            fetched >= self.acknowledged_offset,
+            "the acknowledged offset {} was lost",
+            self.acknowledged_offset
+        );
         // Replaying the whole log is the slow part, so do it only occasionally.
         if self.random.random_bool(0.1) {
             self.check_replay();
@@ -243,7 +247,8 @@ impl Simulation {
         match answer.error_code {
             0 => {
                 let assignment = std::str::from_utf8(&answer.assignment).unwrap();
-                let (given, member_id) = assignment.split_once(' ').expect("every member must get an assignment");
+                let (given, member_id) =
+                    assignment.split_once(' ').expect("every member must get an assignment");
                 let given: i32 = given.parse().unwrap();
                 let is_static = self.clients[index].instance_id.is_some();
                 assert_eq!(given, generation, "the member got an assignment of another generation");
@@ -251,7 +256,10 @@ impl Simulation {
                     is_static || member_id == self.clients[index].member_id,
                     "the member got another member's assignment"
                 );
-                assert!(self.assigned.contains(&(given, member_id.to_owned())), "no leader sent this assignment");
+                assert!(
+                    self.assigned.contains(&(given, member_id.to_owned())),
+                    "no leader sent this assignment"
+                );
                 self.clients[index].stage = Stage::Stable(generation);
             }
             15 | 16 | 22 | 27 => self.clients[index].stage = Stage::Out,

@@ -70,7 +70,11 @@ fn a_rejoining_static_leader_skips_the_assignment() {
         if skips {
             assert_eq!((&answer.leader, answer.members.len()), (&answer.member_id, 2));
         } else {
-            assert_eq!(answer.leader.as_str(), ids[leader], "an old client must not be reported as the leader");
+            assert_eq!(
+                answer.leader.as_str(),
+                ids[leader],
+                "an old client must not be reported as the leader"
+            );
         }
     }
 }
@@ -173,5 +177,9 @@ fn a_static_member_stays_through_a_rebalance_until_its_session_ends() {
         bench.heartbeat("g", &ids[1 - leader], 1);
     }
     let answer = joined(bench.answer(call));
-    assert_eq!((answer.generation_id, answer.members.len()), (2, 2), "both members are in the new generation");
+    assert_eq!(
+        (answer.generation_id, answer.members.len()),
+        (2, 2),
+        "both members are in the new generation"
+    );
 }

@@ -129,7 +129,11 @@ fn a_recreated_topic_does_not_show_the_offsets_of_its_predecessor() {
     // This commit is in flight when the topic is deleted.
     bench.send(9, commit_request("g", 6));
     bench.place_topic(Some(3));
-    assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None), "the old offset must be hidden even before its tombstone is committed");
+    assert_eq!(
+        (bench.fetched("g"), bench.fetched_of_all("g")),
+        (-1, None),
+        "the old offset must be hidden even before its tombstone is committed"
+    );
     bench.commit_one();
     assert_eq!((bench.fetched("g"), bench.fetched_of_all("g")), (-1, None));
     let call = bench.send(9, commit_request("g", 1));
@@ -147,7 +151,11 @@ fn a_coordinator_drops_offsets_of_a_topic_deleted_while_it_was_loading() {
         bench.ask(9, commit_request("g", 5));
         bench.is_stalled = true;
         bench.place_topic(successor);
-        assert_eq!(bench.in_flight.len(), 1, "the offset's tombstone must be in flight, so that the failover loses it");
+        assert_eq!(
+            bench.in_flight.len(),
+            1,
+            "the offset's tombstone must be in flight, so that the failover loses it"
+        );
         bench.coordinator = coordinator(&GroupConfig::default(), 1 << 64);
         assert!(!bench.coordinator.has_strays());
         load(&mut bench.coordinator, &bench.log);

@@ -61,8 +61,9 @@ fn row(topic: &str, index: i32, code: i16, message: &str) -> (String, i32, i16, 
 #[test]
 fn reports_why_no_election_is_held() {
     let world = world();
-    let index =
-        (0..4).find(|index| preferred(&world, *index) == NodeId(1)).expect("node 1 is the preferred leader of some partition");
+    let index = (0..4)
+        .find(|index| preferred(&world, *index) == NodeId(1))
+        .expect("node 1 is the preferred leader of some partition");
     let named = [("t", index), ("nope", 0), ("t", 9)];
     let expected = [
         row("t", index, 84, "Leader election not needed for topic partition."),

@@ -289,7 +289,11 @@ fn transactional_batch_needs_write_on_its_transactional_id() {
     };
     for id in [None, Some("tx")] {
         assert_eq!(ask_produce(&mut rig, 12, request(id, -1)), Some(vec![53, 53]), "{id:?}");
-        assert_eq!(ask_produce(&mut rig, 12, request(id, 0)), None, "transactional id {id:?}: with acks=0, the connection must be closed");
+        assert_eq!(
+            ask_produce(&mut rig, 12, request(id, 0)),
+            None,
+            "transactional id {id:?}: with acks=0, the connection must be closed"
+        );
     }
     assert!(rig.asked.is_empty());
     rig.allow(Write, TransactionalId, "tx");

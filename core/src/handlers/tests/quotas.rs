@@ -67,9 +67,15 @@ fn text(value: &str) -> StrBytes {
 fn producer_is_muted_immediately_and_gets_the_throttle_time() {
     let mut rig = rig(&[(QuotaKey::ProducerByteRate, 1.0)]);
     let (told_ms, muted_ms) = produce(&mut rig, -1, "a");
-    assert!(told_ms > 1_000_000 && muted_ms == told_ms as u64, "the throttle time is {told_ms} ms, and the connection is muted for {muted_ms} ms");
+    assert!(
+        told_ms > 1_000_000 && muted_ms == told_ms as u64,
+        "the throttle time is {told_ms} ms, and the connection is muted for {muted_ms} ms"
+    );
     let (_, silently_ms) = produce(&mut rig, 0, "a");
-    assert!(silently_ms > muted_ms + 900_000, "a request with acks=0 must be charged too, but the connection is muted for only {silently_ms} ms");
+    assert!(
+        silently_ms > muted_ms + 900_000,
+        "a request with acks=0 must be charged too, but the connection is muted for only {silently_ms} ms"
+    );
 }
 
 #[test]
@@ -99,7 +105,11 @@ fn throttled_fetch_is_empty_and_its_records_are_returned_later() {
     let first = fetch(&mut rig, 0, 0);
     let session = first.session_id;
     assert!(session > 0 && first.throttle_time_ms == 0);
-    assert_eq!(first.topics[0].partitions[0].record_bytes(), 6, "the first batch must be delivered although it exceeds eleven seconds' quota");
+    assert_eq!(
+        first.topics[0].partitions[0].record_bytes(),
+        6,
+        "the first batch must be delivered although it exceeds eleven seconds' quota"
+    );
     assert!(rig.asked[0].contains("max_bytes: 2,"), "the fetch size is capped: {}", rig.asked[0]);
 
     let next = fetch(&mut rig, session, 1);
@@ -114,9 +124,16 @@ fn throttled_fetch_is_empty_and_its_records_are_returned_later() {
 #[test]
 fn request_time_is_charged_and_the_longest_throttle_applies() {
     let mut rig = rig(&[(QuotaKey::RequestPercentage, 0.000_001)]);
-    assert_eq!(fetch(&mut rig, 0, -1).throttle_time_ms, 1_000, "the throttle time for the request time quota is capped at one second");
+    assert_eq!(
+        fetch(&mut rig, 0, -1).throttle_time_ms,
+        1_000,
+        "the throttle time for the request time quota is capped at one second"
+    );
     assert_eq!(produce(&mut rig, -1, "a").1, 1_000);
     limit(&mut rig, ("user", "ANONYMOUS"), QuotaKey::ProducerByteRate, Some(1.0));
     let (told_ms, muted_ms) = produce(&mut rig, -1, "a");
-    assert!(told_ms > 1_000 && muted_ms > 1_000, "the throttle time is {told_ms} ms, and the connection is muted for {muted_ms} ms");
+    assert!(
+        told_ms > 1_000 && muted_ms > 1_000,
+        "the throttle time is {told_ms} ms, and the connection is muted for {muted_ms} ms"
+    );
 }

@@ -58,7 +58,10 @@ fn fresh_nodes_that_agree_form_the_same_cluster() {
     for node in 1..=3 {
         let mut own = fresh(node, &[3, 1, 2]);
         for other in (1..=3).filter(|other| *other != node) {
-            assert!(matches!(own.decide(0), Decision::Wait(_)), "the cluster must not form without node {other}");
+            assert!(
+                matches!(own.decide(0), Decision::Wait(_)),
+                "the cluster must not form without node {other}"
+            );
             // It makes no difference whether a node's peer list includes the node itself.
             let others: Vec<i32> = (1..=3).filter(|peer| *peer != other).collect();
             // Replies from the other nodes are not enough. Each must also know the same directories as this
@@ -83,7 +86,10 @@ fn different_peer_lists_form_no_cluster() {
     assert!(why.contains("[1, 2, 3]") && why.contains("[1, 2]"), "{why}");
     let mut copied = fresh(1, &[1, 2]);
     hears(&mut copied, &Hello { directory: directory(1), ..knowing(2, &[1, 2]) }, 0);
-    assert!(matches!(copied.decide(0), Decision::Obstructed(_)), "a copied data directory must prevent the cluster from forming");
+    assert!(
+        matches!(copied.decide(0), Decision::Obstructed(_)),
+        "a copied data directory must prevent the cluster from forming"
+    );
 }
 
 #[test]
@@ -132,7 +138,10 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
         *cluster_id = Some("d".to_owned());
     }
     hears(&mut own, &other, 0);
-    assert!(matches!(own.decide(0), Decision::Obstructed(_)), "peers from two different clusters must prevent joining");
+    assert!(
+        matches!(own.decide(0), Decision::Obstructed(_)),
+        "peers from two different clusters must prevent joining"
+    );
 }
 
 /// The leader joined after the other nodes had formed the cluster, so the peer list does not contain it. The

@@ -135,14 +135,22 @@ mod tests {
     #[test]
     fn requests_over_the_quota_are_rejected_or_throttled() {
         let mut cluster = Limited::new();
-        assert_eq!(cluster.create(true, true), (vec![0, 0, 0], 0), "a validate-only request must not be charged");
+        assert_eq!(
+            cluster.create(true, true),
+            (vec![0, 0, 0], 0),
+            "a validate-only request must not be charged"
+        );
         assert_eq!(cluster.create(true, false), (vec![0, 0, EXCEEDED], 5_000));
         assert_eq!(
             cluster.create(true, false),
             (vec![EXISTS, EXISTS, EXCEEDED], 5_000),
             "existing topics are not charged again"
         );
-        assert_eq!(cluster.create(false, false), (vec![EXISTS, EXISTS, 0], 13_000), "older clients are throttled instead of rejected");
+        assert_eq!(
+            cluster.create(false, false),
+            (vec![EXISTS, EXISTS, 0], 13_000),
+            "older clients are throttled instead of rejected"
+        );
     }
 
     #[test]

@@ -208,7 +208,10 @@ fn unreachable_brokers_get_replicas_only_if_too_few_others_are_live() {
         partitions.iter().map(|at| at.replicas.iter().map(|replica| replica.node.0).collect()).collect()
     };
     assert!(nodes("two").iter().all(|replicas| !replicas.contains(&3)), "{:?}", nodes("two"));
-    assert!(nodes("three").iter().all(|replicas| replicas[2] == 3), "the unreachable broker must be the last replica, not the preferred leader");
+    assert!(
+        nodes("three").iter().all(|replicas| replicas[2] == 3),
+        "the unreachable broker must be the last replica, not the preferred leader"
+    );
     let mut world = World::with(3, &[]);
     world.builder.broker_reachable(NodeId(2), false);
     world.builder.broker_reachable(NodeId(3), false);
@@ -322,7 +325,10 @@ fn pipelined_requests_see_each_other_and_abandoned_ones_are_forgotten() {
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![name("a")]);
     let third = world.plan(|controller, context| controller.plan_delete_topics(&delete, 1, context));
     let fourth = world.plan(|controller, context| controller.plan_create_topics(&request, context));
-    assert_eq!(fourth.response.topics[0].error_code, 0, "the topic was deleted in between, so it can be created again");
+    assert_eq!(
+        fourth.response.topics[0].error_code, 0,
+        "the topic was deleted in between, so it can be created again"
+    );
     let id = first.response.topics[0].topic_id;
     assert_ne!(fourth.response.topics[0].topic_id, id, "a re-created topic has a new id");
     world.commit(first);
@@ -348,10 +354,7 @@ fn a_response_waits_for_leaders_and_fails_as_kafkas_does() {
     assert!(!is_ready(world.builder.current(), &awaited[0]), "only one of the two partitions has a leader");
     world.builder.leader_changed(&awaited[0], 1, Term(1), NodeId(1));
     assert!(is_ready(world.builder.current(), &awaited[0]));
-    assert!(
-        is_ready(world.builder.current(), &Uuid::from_u128(77)),
-        "a deleted topic counts as ready"
-    );
+    assert!(is_ready(world.builder.current(), &Uuid::from_u128(77)), "a deleted topic counts as ready");
     response.fail(ResponseError::RequestTimedOut);
     assert_eq!(response.topics.iter().map(|row| row.error_code).collect::<Vec<_>>(), [7, 37]);
     assert!(world.state.topic("a").is_some(), "the topic exists despite the timeout");

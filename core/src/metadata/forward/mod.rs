@@ -29,8 +29,10 @@ pub enum ForwardError {
     #[error("the body ends within its header")]
     Short,
     /// Written by a newer chronik.
-    #[error("the message body has version {0}, but this chronik reads only versions up to {FORMAT_VERSION}: \
-         upgrade this node")]
+    #[error(
+        "the message body has version {0}, but this chronik reads only versions up to {FORMAT_VERSION}: \
+         upgrade this node"
+    )]
     Newer(u32),
     /// The header is invalid.
     #[error("the header cannot be decoded: {0}")]

@@ -91,6 +91,9 @@ fn newer_and_broken_bodies_are_refused() {
         ),
     });
     for length in 0..whole.len() {
-        assert!(decode_ask(&whole.slice(..length)).is_err(), "a body truncated to {length} bytes must not decode");
+        assert!(
+            decode_ask(&whole.slice(..length)).is_err(),
+            "a body truncated to {length} bytes must not decode"
+        );
     }
 }

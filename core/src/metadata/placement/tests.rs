@@ -55,7 +55,10 @@ fn assert_leaders_even(load: &Load, partitions: usize) {
     for node in load.nodes.values() {
         let share = partitions as f64 / (load.nodes.len() * node.shards.len()) as f64;
         let most = node.shards.iter().map(|shard| shard.leaders).max().unwrap();
-        assert!(f64::from(most) <= 1.25 * share + 1.0, "a shard leads {most} partitions, but the average is {share}: {load:?}");
+        assert!(
+            f64::from(most) <= 1.25 * share + 1.0,
+            "a shard leads {most} partitions, but the average is {share}: {load:?}"
+        );
     }
 }
 
@@ -66,7 +69,10 @@ fn assert_replicas_even(load: &Load, replicas: usize) {
     for node in load.nodes.values() {
         let share = replicas as f64 / (load.nodes.len() * node.shards.len()) as f64;
         let most = node.shards.iter().map(|shard| shard.replicas).max().unwrap();
-        assert!(f64::from(most) <= 1.25 * share + 3.0, "a shard has {most} replicas, but the average is {share}: {load:?}");
+        assert!(
+            f64::from(most) <= 1.25 * share + 3.0,
+            "a shard has {most} replicas, but the average is {share}: {load:?}"
+        );
     }
 }
 

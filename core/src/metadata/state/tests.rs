@@ -234,7 +234,11 @@ fn adding_and_removing_replicas_are_listed_until_the_reassignment_completes() {
         .unwrap();
     let now = partition(&state);
     assert_eq!((&*now.replicas, now.is_reassigning()), (&target[..], false));
-    assert_eq!(now.base_index, RaftIndex(7), "the base index is the index at which the target membership was reached");
+    assert_eq!(
+        now.base_index,
+        RaftIndex(7),
+        "the base index is the index at which the target membership was reached"
+    );
     assert_eq!(partition(&image::decode(&image::encode(&state)).unwrap()).base_index, RaftIndex(7));
     let untold = br#"{"version":1,"command":{"type":"complete_placement","id":"00000000-0000-0000-0000-000000000001","partition":0,"replicas":[]}}"#;
     let untold = command::decode(untold).unwrap();
@@ -311,10 +315,16 @@ fn every_broker_becomes_a_member_of_the_metadata_group() {
     assert!(state.apply(&Command::CompleteMetadataPlacement { replicas: vec![first] }).is_err());
     assert_eq!(state.metadata_replicas().base(), [first, second]);
     state.apply(&register(2, 22)).unwrap();
-    assert!(state.metadata_replicas().is_complete(), "a restart of the same node must not change the membership");
+    assert!(
+        state.metadata_replicas().is_complete(),
+        "a restart of the same node must not change the membership"
+    );
     state.apply(&Command::UnregisterBroker { node: NodeId(1) }).unwrap();
     assert_eq!(state.metadata_replicas().target(), [second]);
-    assert!(state.apply(&Command::UnregisterBroker { node: NodeId(2) }).is_err(), "the last broker cannot be unregistered");
+    assert!(
+        state.apply(&Command::UnregisterBroker { node: NodeId(2) }).is_err(),
+        "the last broker cannot be unregistered"
+    );
 }
 
 #[test]

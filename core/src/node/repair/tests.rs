@@ -156,7 +156,10 @@ fn partition_keeps_the_entries_before_the_corruption() {
     let [damage] = &report.damaged[..] else { panic!("{report}") };
     assert_eq!(damage.partition, "orders-0");
     assert_eq!((damage.survives, damage.known_end), ((KafkaOffset(0), KafkaOffset(4)), KafkaOffset(9)));
-    assert!(recovered(&disk).damage.reason(GROUPS[0]).is_some(), "without --accept-loss, nothing must be changed");
+    assert!(
+        recovered(&disk).damage.reason(GROUPS[0]).is_some(),
+        "without --accept-loss, nothing must be changed"
+    );
 
     assert!(run(&disk, true).unwrap().is_sound());
     let after = recovered(&disk);
@@ -186,7 +189,10 @@ fn repair_is_atomic_under_a_crash_at_any_write() {
         assert_eq!(after.groups[&GROUPS[1]].entries.len(), 4, "step {step}");
         assert_eq!(after.groups[&GROUPS[0]].entries.len(), 7, "step {step}");
         if done {
-            assert!(step > 20, "the repair finished before write {step}, so too few crash points were tested");
+            assert!(
+                step > 20,
+                "the repair finished before write {step}, so too few crash points were tested"
+            );
             return;
         }
     }

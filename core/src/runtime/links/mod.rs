@@ -117,7 +117,10 @@ impl PeerNetwork {
     pub fn set_cluster(&self, id: &str) {
         match ClusterId::new(id) {
             Some(id) => self.registry.set_cluster(id),
-            None => tracing::error!(id, "the cluster id cannot be used in handshakes with other nodes, because it is not valid"),
+            None => tracing::error!(
+                id,
+                "the cluster id cannot be used in handshakes with other nodes, because it is not valid"
+            ),
         }
     }
 

@@ -170,13 +170,23 @@ fn session_expires_unless_the_same_user_reauthenticates() {
     assert!(matches!(left_out.admit(key(ApiKey::Fetch), &state, NOW_MS + 60_000), Admission::Close(_)));
 
     let mut renewed = new();
-    assert_eq!(renewed.choose(mechanism.name(), 1, NOW_MS + 500).0, ErrorCode::IllegalSaslState, "reauthentication within a second must be rejected");
+    assert_eq!(
+        renewed.choose(mechanism.name(), 1, NOW_MS + 500).0,
+        ErrorCode::IllegalSaslState,
+        "reauthentication within a second must be rejected"
+    );
     assert_eq!(log_in(&mut renewed, &state, ("alice", "secret"), mechanism, later_ms), Ok(60_000));
     assert_eq!(renewed.admit(key(ApiKey::Fetch), &state, NOW_MS + 100_000), Admission::Serve);
 
-    assert!(log_in(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(), "reauthentication as another user must fail");
+    assert!(
+        log_in(&mut new(), &state, ("bob", "secret"), mechanism, later_ms).is_err(),
+        "reauthentication as another user must fail"
+    );
     let other = Mechanism::ScramSha512;
-    assert!(log_in(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(), "reauthentication with another mechanism must fail");
+    assert!(
+        log_in(&mut new(), &state, ("alice", "secret"), other, later_ms).is_err(),
+        "reauthentication with another mechanism must fail"
+    );
 
     let mut midway = new();
     assert_eq!(midway.choose(mechanism.name(), 1, later_ms).0, ErrorCode::None);
@@ -196,7 +206,11 @@ fn connection_closes_when_its_user_is_deleted_or_changes_password() {
     let (mut one, mut two) = (new(&state), new(&state));
     let bob = UserKey { user: "bob".to_owned(), mechanism };
     state.set_credential(&bob, None);
-    assert_eq!(one.admit(key(ApiKey::Fetch), &state, NOW_MS), Admission::Serve, "deleting another user must not close the connection");
+    assert_eq!(
+        one.admit(key(ApiKey::Fetch), &state, NOW_MS),
+        Admission::Serve,
+        "deleting another user must not close the connection"
+    );
     let alice = UserKey { user: "alice".to_owned(), mechanism };
     let mut changed = state.clone();
     changed.set_credential(&alice, Some(&Credential::of_password(mechanism, "other", 4_096)));

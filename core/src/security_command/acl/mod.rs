@@ -37,7 +37,7 @@ pub(super) fn carry_out(args: &AclArgs) -> Result<Outcome, Failure> {
             let filters = rules::listing(principal, resources);
             let bindings = find(&mut Client::new(&Access::of(&args.client)?), &filters)?;
             if bindings.is_empty() {
-                progress("there is no matching ACL: only super users have access");
+                progress("there is no matching ACL");
             }
             let text = if bindings.is_empty() { String::new() } else { shown(&bindings) };
             Ok(Outcome::done(text, json!({ "acls": bindings })))

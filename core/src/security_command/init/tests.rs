@@ -121,7 +121,7 @@ fn unusable_input_is_reported() {
     let twice = carry_out(&args(place.path(), &["1=a:1,a:2", "1=b:1,b:2"])).unwrap_err();
     assert_eq!(twice, "two nodes have the id 1");
     let odd = carry_out(&args(place.path(), &["1=no!de:1,a:2"])).unwrap_err();
-    assert!(odd.contains("'no!de' is neither a host's name nor an address"), "{odd}");
+    assert!(odd.contains("'no!de' is neither a host name nor an IP address"), "{odd}");
 
     let full = args(place.path(), &[]);
     fs::create_dir(&full.dir).unwrap();

@@ -101,6 +101,10 @@ mod tests {
         refusals.note(NODE, last + 1, Bytes::from(vec![0; REMEMBERED_BYTES_MAX]), 0);
         assert_eq!((refusals.find(NODE, last, 0), refusals.recent.len()), (None, 1));
         refusals.note(NODE, last + 2, Bytes::from(vec![0; REMEMBERED_BYTES_MAX + 1]), 0);
-        assert_eq!((refusals.recent.len(), refusals.bytes), (0, 0), "a response above the size limit is not remembered");
+        assert_eq!(
+            (refusals.recent.len(), refusals.bytes),
+            (0, 0),
+            "a response above the size limit is not remembered"
+        );
     }
 }

@@ -233,7 +233,9 @@ pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
         match command.and_then(|value| command::decode(value).map_err(|error| error.to_string())) {
             Ok(command) => match state.apply(&command) {
                 Ok(change) => changes.push(change),
-                Err(conflict) => tracing::error!(%conflict, "metadata"),
+                Err(conflict) => {
+                    tracing::error!(%conflict, "a committed metadata command conflicts with the metadata and has no effect")
+                }
             },
             // Skipping a command that this version does not know would make this node's state diverge.
             Err(error) => panic!("a record of the metadata log cannot be decoded: {error}"),

@@ -47,7 +47,10 @@ impl Partition {
                 // another leader sends the entries that follow, the next batch may start above the high
                 // watermark.
                 let may_jump = is_after_empty && entry.base_offset > self.high_watermark;
-                assert!(entry.base_offset == self.high_watermark || may_jump, "a batch starts at the high watermark, without a gap in the offsets");
+                assert!(
+                    entry.base_offset == self.high_watermark || may_jump,
+                    "a batch starts at the high watermark, without a gap in the offsets"
+                );
                 self.high_watermark = info.next_offset();
                 self.unkept_bytes += entry.data.len() as u64;
                 match self.producers.apply_any(&info, &entry.data, entry.index, wall_ms) {

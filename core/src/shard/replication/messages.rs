@@ -254,6 +254,10 @@ mod tests {
     fn a_replica_is_gone_when_its_node_has_a_newer_one() {
         let on = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
         let placed = [on(1, 1), on(2, 2), on(4, 3), on(3, 3), on(9, 7)];
-        assert_eq!(gone_among(&placed), [PeerId(3)], "only peer 3 has a newer replica on its own node; peer 9 is on another node");
+        assert_eq!(
+            gone_among(&placed),
+            [PeerId(3)],
+            "only peer 3 has a newer replica on its own node; peer 9 is on another node"
+        );
     }
 }

@@ -216,7 +216,9 @@ pub(crate) fn files_deleted(context: &mut ShardContext, done: FileDone) {
     match done {
         // This is fatal because the old directory remains, so a new topic of the same name could never write
         // its files.
-        FileDone::Moved(Err(error)) => context.fail(format!("cannot move aside the files of a deleted partition: {error}")),
+        FileDone::Moved(Err(error)) => {
+            context.fail(format!("cannot move aside the files of a deleted partition: {error}"))
+        }
         FileDone::Unlinked(Err(error @ FilesError::Fatal { .. })) => {
             context.fail(format!("segment pool: {error}"))
         }

@@ -31,7 +31,11 @@ fn acks_1_is_answered_from_the_leaders_disk_alone() {
     cluster.settle();
     let outcome = cluster.produced(leader, call).expect("the batch is on the leader's disk");
     assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 0));
-    assert_eq!(cluster.high_watermark(leader, group), 0, "consumers cannot read the batch before it is committed");
+    assert_eq!(
+        cluster.high_watermark(leader, group),
+        0,
+        "consumers cannot read the batch before it is committed"
+    );
     assert!(cluster.produced(leader, all).is_none());
 }
 
@@ -61,7 +65,10 @@ fn acks_all_waits_for_as_many_disks_as_the_topic_wants() {
     cluster[slow].hold_turns = false;
     cluster[slow].write_turn();
     cluster.settle();
-    assert_eq!(cluster.produced(leader, call).expect("the batch is on all three disks").error, ErrorCode::None);
+    assert_eq!(
+        cluster.produced(leader, call).expect("the batch is on all three disks").error,
+        ErrorCode::None
+    );
 }
 
 #[test]
@@ -81,7 +88,9 @@ fn produce_is_rejected_before_the_append_while_the_isr_is_too_small() {
     );
     assert_eq!(cluster.produce(leader, group, value(), Acks::Leader).error, ErrorCode::None);
     cluster.restart(gone);
-    cluster.wait_until("the restarted follower rejoins the ISR", |cluster| cluster.in_sync(leader, group).len() == 3);
+    cluster.wait_until("the restarted follower rejoins the ISR", |cluster| {
+        cluster.in_sync(leader, group).len() == 3
+    });
     assert_eq!(cluster.high_watermark(gone, group), 1, "the restarted follower has caught up");
     assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
 }
@@ -105,7 +114,10 @@ fn min_insync_replicas_is_capped_at_the_replica_count() {
     cluster[slow].hold_turns = false;
     cluster[slow].write_turn();
     cluster.settle();
-    assert_eq!(cluster.produced(leader, call).expect("the batch is on all three disks").error, ErrorCode::None);
+    assert_eq!(
+        cluster.produced(leader, call).expect("the batch is on all three disks").error,
+        ErrorCode::None
+    );
     cluster.kill(slow, true);
     cluster.settle();
     assert_eq!(figures(&cluster), (1, 0));

@@ -66,7 +66,10 @@ fn acks_all_needs_every_voter_and_acks_1_the_leader() {
     assert!(cluster.produced(leader, call).is_none());
     stall_disks(&mut cluster, false);
     cluster.advance(2);
-    assert_eq!(cluster.produced(leader, call).expect("a majority has synced the batch").error, ErrorCode::None);
+    assert_eq!(
+        cluster.produced(leader, call).expect("a majority has synced the batch").error,
+        ErrorCode::None
+    );
 }
 
 #[test]
@@ -106,7 +109,11 @@ fn power_cut_of_one_node_loses_nothing_while_another_is_down() {
         [lost, away].into_iter().for_each(|node| cluster.kill(node, true));
         cluster.restart(lost);
         stall_disks(&mut cluster, false);
-        assert_eq!(cluster.read_all(group, 0), [0, 1], "node {lost} lost power, and node {away} is still down");
+        assert_eq!(
+            cluster.read_all(group, 0),
+            [0, 1],
+            "node {lost} lost power, and node {away} is still down"
+        );
     }
 }
 

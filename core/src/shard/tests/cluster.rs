@@ -19,7 +19,9 @@ fn records_survive_the_failure_of_each_leader() {
         assert_ne!(other, leader);
         assert_eq!(cluster.read_all(group, 0), (0..=round).collect::<Vec<_>>());
         cluster.restart(leader);
-        cluster.wait_until("the restarted node has caught up", |cluster| cluster.high_watermark(leader, group) > round);
+        cluster.wait_until("the restarted node has caught up", |cluster| {
+            cluster.high_watermark(leader, group) > round
+        });
     }
     cluster.leader(RaftGroupId::METADATA);
 }
@@ -41,7 +43,9 @@ fn isolated_leader_acknowledges_nothing_and_its_uncommitted_tail_is_replaced() {
     let kept = cluster.produce(new, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
     assert_eq!((kept.error, kept.base_offset.0), (ErrorCode::None, 1));
     cluster.heal();
-    cluster.wait_until("the old leader has the new leader's log", |cluster| cluster.high_watermark(old, group) == 3);
+    cluster.wait_until("the old leader has the new leader's log", |cluster| {
+        cluster.high_watermark(old, group) == 3
+    });
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2]);
 }
 

@@ -238,7 +238,11 @@ fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
 #[cfg(debug_assertions)]
 fn removing_a_tombstone_too_early_is_detected() {
     assert_eq!(value_after_a_lost_tombstone(None), [1]);
-    assert_eq!(value_after_a_lost_tombstone(Some(Bug::TombstoneRemovedEarly)), [0], "with the bug, the deleted value reappears");
+    assert_eq!(
+        value_after_a_lost_tombstone(Some(Bug::TombstoneRemovedEarly)),
+        [0],
+        "with the bug, the deleted value reappears"
+    );
 }
 
 #[test]

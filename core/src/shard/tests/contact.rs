@@ -73,7 +73,10 @@ fn isolated_leader_delays_responses_until_it_steps_down() {
     let written = cluster.ask_produce(old, group, value(), Acks::Leader);
     let (error, _) = offset(cluster.answer_to(old, asked));
     assert_eq!(error, ErrorCode::NotLeaderOrFollower);
-    assert_eq!(cluster.produced(old, written).expect("the produce request is answered too").error, ErrorCode::NotLeaderOrFollower);
+    assert_eq!(
+        cluster.produced(old, written).expect("the produce request is answered too").error,
+        ErrorCode::NotLeaderOrFollower
+    );
     assert!(cluster[old].shard.clients.is_empty());
 }
 
@@ -90,7 +93,10 @@ fn quiescent_leader_contacts_its_quorum_before_responding() {
     let asked = cluster[leader].ask(latest(group));
     assert!(cluster[leader].take(asked).is_none());
     cluster.settle();
-    assert_eq!(offset(cluster[leader].take(asked).expect("the response needs only a quorum round trip")), (ErrorCode::None, 1));
+    assert_eq!(
+        offset(cluster[leader].take(asked).expect("the response needs only a quorum round trip")),
+        (ErrorCode::None, 1)
+    );
     assert_eq!(cluster.now.mono_ms, before_ms);
 }
 
@@ -102,9 +108,16 @@ fn leader_contacts_its_quorum_before_reporting_offset_out_of_range() {
     cluster.produce(leader, group, value(), Acks::All);
     cluster.advance(10_000);
     let before_ms = cluster.now.mono_ms;
-    assert_eq!(cluster.fetch(leader, group, 1).error, ErrorCode::None, "a fetch at the log end offset is in range");
+    assert_eq!(
+        cluster.fetch(leader, group, 1).error,
+        ErrorCode::None,
+        "a fetch at the log end offset is in range"
+    );
     assert_eq!(cluster.fetch(leader, group, 2).error, ErrorCode::OffsetOutOfRange);
-    assert_eq!(cluster.now.mono_ms, before_ms, "the response must need only a quorum round trip, not a timer");
+    assert_eq!(
+        cluster.now.mono_ms, before_ms,
+        "the response must need only a quorum round trip, not a timer"
+    );
     cluster.advance(10_000);
     cluster.isolate(leader);
     assert_eq!(cluster.fetch(leader, group, 2).error, ErrorCode::NotLeaderOrFollower);

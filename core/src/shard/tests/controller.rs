@@ -111,7 +111,10 @@ fn producer_id_block_is_not_reused_after_a_restart() {
         if let Some(reply) = cluster[node].take(asked) {
             break reply;
         }
-        assert!(cluster[node].write_turn() || cluster.step(), "the request makes progress until it is answered");
+        assert!(
+            cluster[node].write_turn() || cluster.step(),
+            "the request makes progress until it is answered"
+        );
     };
     cluster.kill(node, true);
     cluster.restart(node);

@@ -40,7 +40,9 @@ fn leader_reports_out_of_order_sequence_after_quorum_contact() {
         let retried = cluster.ask_produce(leader, group, idempotent(5, 0, 0, 2), Acks::All);
         cluster.settle();
         for call in asked {
-            let outcome = cluster.produced(leader, call).expect("the batch is answered after at most two quorum round trips");
+            let outcome = cluster
+                .produced(leader, call)
+                .expect("the batch is answered after at most two quorum round trips");
             assert_eq!(outcome.error, ErrorCode::OutOfOrderSequenceNumber);
         }
         let outcome = cluster.produced(leader, retried).expect("answered");

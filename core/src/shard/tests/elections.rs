@@ -29,7 +29,11 @@ fn election_reaches_the_leader_from_any_node() {
         assert_eq!(elect(&mut cluster, asked, vec![wanted]), []);
         assert_eq!(cluster.leader(group), to);
         let here = election(&cluster, group, asked);
-        assert_eq!(elect(&mut cluster, to, vec![here]), [], "the request also works on the leader's own node");
+        assert_eq!(
+            elect(&mut cluster, to, vec![here]),
+            [],
+            "the request also works on the leader's own node"
+        );
         assert_eq!(cluster.leader(group), asked);
     }
 }

@@ -106,9 +106,15 @@ fn lost_in_flight_batch_is_not_treated_as_a_duplicate() {
     let new = cluster.leader(group);
     cluster.produce(new, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
     cluster.heal();
-    cluster.wait_until("the old leader's uncommitted entries are replaced", |cluster| cluster.high_watermark(old, group) == 3);
+    cluster.wait_until("the old leader's uncommitted entries are replaced", |cluster| {
+        cluster.high_watermark(old, group) == 3
+    });
     transfer(&mut cluster, group, old);
-    assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "the lost batch is appended as a new one");
+    assert_eq!(
+        send(&mut cluster, old, group, 0),
+        (ErrorCode::None, 3),
+        "the lost batch is appended as a new one"
+    );
     assert_eq!(send(&mut cluster, old, group, 0), (ErrorCode::None, 3), "a further retry is a duplicate");
     assert_eq!(send(&mut cluster, old, group, 1), (ErrorCode::None, 4));
     assert_eq!(cluster.read_all(group, 0), [0, 1, 2, 3, 4]);
@@ -122,7 +128,13 @@ fn epochs_end_at_the_same_offsets_on_every_leader() {
     for _ in 0..3 {
         let leader = cluster.leader(group);
         cluster.produce(leader, group, records_of(&[b"a", b"b"], WALL_MS), Acks::All);
-        let term = cluster[leader].shard.context.driver.leadership(group).expect("the leader has the Raft group").term();
+        let term = cluster[leader]
+            .shard
+            .context
+            .driver
+            .leadership(group)
+            .expect("the leader has the Raft group")
+            .term();
         ends.push((term.leader_epoch(), cluster.high_watermark(leader, group)));
         cluster.kill(leader, true);
         cluster.leader(group);
@@ -157,8 +169,15 @@ fn a_silent_leader_is_replaced_after_the_configured_election_timeout() {
         assert_eq!(send(&mut cluster, leader, group, 0).0, ErrorCode::None);
         cluster.pause(leader);
         cluster.advance(election_timeout_ms * 3 / 4);
-        assert_eq!(cluster.leader_now(group), None, "a leader was elected before the election timeout of {election_timeout_ms} ms");
+        assert_eq!(
+            cluster.leader_now(group),
+            None,
+            "a leader was elected before the election timeout of {election_timeout_ms} ms"
+        );
         cluster.advance(election_timeout_ms * 4);
-        assert!(cluster.leader_now(group).is_some(), "no leader was elected with an election timeout of {election_timeout_ms} ms");
+        assert!(
+            cluster.leader_now(group).is_some(),
+            "no leader was elected with an election timeout of {election_timeout_ms} ms"
+        );
     }
 }

@@ -83,7 +83,10 @@ fn old_records_come_from_files_and_new_ones_from_memory() {
     rig.fill(group, 30, 10 << 10);
     rig.advance(2_000);
     let first = rig.shard.context.driver.tail(group).expect("a tail").first_offset();
-    assert!(first > KafkaOffset(10), "most records have been evicted from memory: the tail starts at {first:?}");
+    assert!(
+        first > KafkaOffset(10),
+        "most records have been evicted from memory: the tail starts at {first:?}"
+    );
     rig.fill(group, 2, 10 << 10);
     assert_eq!(rig.read_all(group, 0), (0..32).collect::<Vec<_>>());
     let slice = FetchSlice { min_bytes: 1, ..fetch_of(&[(group, first.0 - 1), (group, 31)], 0) };
@@ -289,7 +292,11 @@ fn min_bytes_counts_available_bytes_not_the_response_size() {
         let there = 20 * u32::try_from(outcome.bytes()).unwrap();
         // One file read may also return less than the client's minimum.
         let outcome = rig.fetch_slice(wanting(group, 0, there, 8 << 20)).remove(0);
-        assert!(outcome.bytes() > 900_000, "in files: {is_in_files}, but only {} bytes were returned", outcome.bytes());
+        assert!(
+            outcome.bytes() > 900_000,
+            "in files: {is_in_files}, but only {} bytes were returned",
+            outcome.bytes()
+        );
         // The count is exact across the boundary between files and memory.
         let call = waiting(&mut rig, wanting(group, 0, there + 1, 8 << 20));
         rig.fill(group, 1, 1);

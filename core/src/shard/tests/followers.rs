@@ -54,8 +54,13 @@ fn consumer_is_redirected_to_an_in_sync_replica_in_its_rack() {
     let sent = fetch_from(&mut cluster, leader, fetch_item(group, 0), rack_of(near));
     assert_eq!((sent.error, sent.preferred, sent.bytes()), (ErrorCode::None, Some(NodeId(near)), 0));
     assert_eq!(cluster.now.mono_ms, before_ms);
-    cluster.wait_until("the follower learns of the commit", |cluster| cluster.high_watermark(near, group) == 1);
-    assert!(cluster.now.mono_ms - before_ms <= 100, "the follower learned of the commit only after {} ms", cluster.now.mono_ms - before_ms);
+    cluster
+        .wait_until("the follower learns of the commit", |cluster| cluster.high_watermark(near, group) == 1);
+    assert!(
+        cluster.now.mono_ms - before_ms <= 100,
+        "the follower learned of the commit only after {} ms",
+        cluster.now.mono_ms - before_ms
+    );
     let read = fetch_from(&mut cluster, near, fetch_item(group, 0), rack_of(near));
     assert_eq!((read.error, offsets_in(&read.records)), (ErrorCode::None, vec![0]));
     for rack in [rack_of(leader), "elsewhere"] {
@@ -137,7 +142,9 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     let near = cluster.others(leader)[0];
     cluster[leader].hold_turns = true;
     let call = cluster.ask_produce(leader, group, value(), Acks::All);
-    cluster.wait_until("the follower has committed the record", |cluster| cluster.high_watermark(near, group) == 1);
+    cluster.wait_until("the follower has committed the record", |cluster| {
+        cluster.high_watermark(near, group) == 1
+    });
     assert_eq!(
         cluster.high_watermark(leader, group),
         0,

@@ -62,7 +62,11 @@ fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
         assert_eq!(create_through(&mut cluster, node, &name, 3), 0);
         // The topic is immediately visible on the node that it was created through.
         assert!(cluster[node].shard.context.snapshot.topic(&name).is_some());
-        assert_eq!(create_through(&mut cluster, node, &name, 3), 36, "a second creation fails with TOPIC_ALREADY_EXISTS");
+        assert_eq!(
+            create_through(&mut cluster, node, &name, 3),
+            36,
+            "a second creation fails with TOPIC_ALREADY_EXISTS"
+        );
         cluster.advance(50);
         let named = leaders(&cluster, node, &name);
         assert!(named.iter().all(Option::is_some));
@@ -200,7 +204,8 @@ fn wiped_node_is_refilled_despite_a_leader_restart() {
     assert_eq!(told, 2, "the leader knows both replicas on the wiped node");
     cluster.lose = None;
     cluster.wait_until("all partitions have three replicas and no reassignment", |cluster| {
-        let views = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
+        let views =
+            cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
         views.iter().all(|view| view.replicas.len() == 3 && !view.is_reassigning())
     });
 }
@@ -237,7 +242,8 @@ fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
     let request = Request::Controller { request: Box::new(request), timeout_ms: 5_000 };
     let Reply::Controller(reply) = cluster.answer(3, request) else { panic!("expected a controller reply") };
     assert!(matches!(&*reply, ControllerReply::AutoCreate(failed) if failed.is_empty()), "{reply:?}");
-    let topic = cluster[3].shard.context.snapshot.topic("__consumer_offsets").cloned().expect("the topic exists");
+    let topic =
+        cluster[3].shard.context.snapshot.topic("__consumer_offsets").cloned().expect("the topic exists");
     assert!(topic.partitions.iter().all(|partition| partition.replicas.len() == 3));
 }
 
@@ -280,7 +286,8 @@ fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
     let staying = cluster.leader(RaftGroupId::METADATA);
     let drained = cluster.others(staying)[1];
     shrink_off(&mut cluster, drained);
-    cluster.wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
+    cluster
+        .wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
     cluster.advance(2_000);
     assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
 }
@@ -299,7 +306,8 @@ fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
     let next = cluster.leader(RaftGroupId::METADATA);
     assert_ne!(next, controller);
     cluster.restart(controller);
-    cluster.wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
+    cluster
+        .wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
     cluster.advance(3_000);
     assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
     assert!(cluster.names().iter().all(|node| {
@@ -428,7 +436,8 @@ fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
     assert_eq!(sent.get(), 0, "no messages are sent to the lost replica");
     cluster.lose = None;
     cluster.wait_until("the partition has three replicas and no reassignment", |cluster| {
-        let view = &cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0];
+        let view =
+            &cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0];
         view.replicas.len() == 3 && !view.is_reassigning()
     });
 }

@@ -327,7 +327,9 @@ fn a_group_moves_with_its_partition_and_loses_neither_members_nor_commits() {
     });
     assert_eq!(heartbeat(&mut cluster, first, partition, &member), 16, "NOT_COORDINATOR");
     // Move the coordinator back, this time by a leadership transfer.
-    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(second, partition).contains(&first));
+    cluster.wait_until("the replica is in the ISR", |cluster| {
+        cluster.in_sync(second, partition).contains(&first)
+    });
     let to = Some(chronik_wal::types::NodeId(first));
     let moved = cluster.answer(second, Request::TransferLeader { group: partition, to });
     assert!(matches!(moved, Reply::Transferred(Ok(()))));

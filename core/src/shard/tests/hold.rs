@@ -31,7 +31,8 @@ fn held_proposals_are_rejected_with_the_new_leader_after_the_transfer() {
     cluster.resume(other);
     cluster.settle();
     assert_eq!(cluster.leader(group), other);
-    let outcome = cluster.produced(leader, call).expect("the producer is answered as soon as the transfer completes");
+    let outcome =
+        cluster.produced(leader, call).expect("the producer is answered as soon as the transfer completes");
     assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
     assert_eq!(outcome.leader.map(|hint| hint.node.0), Some(other));
     assert_eq!(cluster.produce(other, group, value(), Acks::All).base_offset.0, 0);

@@ -22,8 +22,16 @@ fn at_the_limit_of_producers_new_ones_are_rejected_and_known_ones_stay_deduplica
     assert_eq!(refused.error, ErrorCode::ThrottlingQuotaExceeded);
     assert!(refused.message.is_some_and(|message| message.contains("producer.id.expiration.ms")));
     assert_eq!(rig.shard.metrics().limits.get(Limit::Producers), 1);
-    assert_eq!(rig.produce(group, idempotent(0, 0, 0, 1)).base_offset.0, 0, "a retry gets the original offset");
-    assert_eq!(rig.produce(group, idempotent(0, 0, 1, 1)).base_offset.0, 3, "a known producer's next batch is accepted");
+    assert_eq!(
+        rig.produce(group, idempotent(0, 0, 0, 1)).base_offset.0,
+        0,
+        "a retry gets the original offset"
+    );
+    assert_eq!(
+        rig.produce(group, idempotent(0, 0, 1, 1)).base_offset.0,
+        3,
+        "a known producer's next batch is accepted"
+    );
     assert_eq!(rig.produce(group, records_of(&[b"no producer id"], WALL_MS)).base_offset.0, 4);
 }
 

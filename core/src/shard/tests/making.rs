@@ -44,7 +44,9 @@ fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
         }
     }
     assert!(awake_max < TOPICS / 2, "{awake_max} Raft groups were active at once");
-    let Reply::Controller(reply) = cluster.answer_to(controller, call) else { panic!("expected a controller reply") };
+    let Reply::Controller(reply) = cluster.answer_to(controller, call) else {
+        panic!("expected a controller reply")
+    };
     let ControllerReply::CreateTopics(response) = *reply else { panic!("expected a reply to CreateTopics") };
     assert!(response.topics.iter().all(|topic| topic.error_code == 0));
     cluster.wait_until(
@@ -87,7 +89,9 @@ fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
         creation.topics[0].replication_factor = -1;
         creation.topics[0].assignments = vec![assignment];
     }
-    let Reply::Controller(reply) = cluster.answer(controller, request) else { panic!("expected a controller reply") };
+    let Reply::Controller(reply) = cluster.answer(controller, request) else {
+        panic!("expected a controller reply")
+    };
     let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
     assert_eq!(made.topics[0].error_code, 0, "{made:?}");
     let waited_ms = cluster.now.mono_ms - begun_ms;

@@ -161,7 +161,8 @@ fn node_that_is_down_delays_only_its_own_new_replicas() {
     });
     cluster.restart(victim);
     cluster.wait_until("the restarted node has all its new replicas", |cluster| {
-        let views = &cluster[controller].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
+        let views =
+            &cluster[controller].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
         alive.iter().all(|number| {
             let view = &views[*number as usize];
             view.replicas.len() == 3 && !view.is_reassigning()
@@ -183,7 +184,14 @@ fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
     cluster.wait_until("the old node has removed its replica", |cluster| holders(cluster, group) == others);
     assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
     let leader = cluster.leader(group);
-    let voters = cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists").voters.len();
+    let voters = cluster[leader]
+        .shard
+        .context
+        .driver
+        .configuration(group)
+        .expect("the Raft group exists")
+        .voters
+        .len();
     assert_eq!(voters, 2);
     cluster.kill(old, true);
     assert_eq!(cluster.produce(leader, group, value(10), Acks::All).error, ErrorCode::None);
@@ -211,7 +219,8 @@ fn replica_comes_back_when_its_removal_is_cancelled() {
                 && all_are_on(cluster, &all)
         });
         cluster.advance(3_000);
-        let configuration = cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists");
+        let configuration =
+            cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists");
         assert_eq!(configuration.get_voters().len(), 3, "cancelled after {wait_ms} ms: {configuration:?}");
     }
 }
@@ -241,7 +250,10 @@ fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
     cluster.wait_until("the replica is being added", is_changing);
     reassign(&mut cluster, &stay);
     cluster.advance(400);
-    assert!(is_changing(&cluster) && cluster.leader(group) == leader, "the membership change is still pending");
+    assert!(
+        is_changing(&cluster) && cluster.leader(group) == leader,
+        "the membership change is still pending"
+    );
     cluster.lose = None;
     cluster.wait_until("the reassignment is complete", |cluster| {
         !views(cluster).is_reassigning() && !is_changing(cluster)
@@ -273,7 +285,9 @@ fn a_new_replica_is_filled_from_the_log_start_on() {
     let target = [leader, leader % 3 + 1];
     reassign(&mut cluster, &target);
     let more = reach(&mut cluster, group, &target) as i64;
-    cluster.wait_until("the new replica has caught up", |cluster| cluster.high_watermark(target[1], group) == 30 + more);
+    cluster.wait_until("the new replica has caught up", |cluster| {
+        cluster.high_watermark(target[1], group) == 30 + more
+    });
     cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
     match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(target[1])) }) {
         Reply::Transferred(result) => assert_eq!(result, Ok(())),
@@ -407,8 +421,11 @@ fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is
 fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     let (mut cluster, group, leader) = Cluster::led();
     let controller = cluster.leader(RaftGroupId::METADATA);
-    let damaged =
-        cluster.others(leader).into_iter().find(|node| *node != controller).expect("a node that leads neither Raft group");
+    let damaged = cluster
+        .others(leader)
+        .into_iter()
+        .find(|node| *node != controller)
+        .expect("a node that leads neither Raft group");
     for number in 0..10 {
         let text = format!("the value of number {number}");
         let sent = cluster.produce(leader, group, records_of(&[text.as_bytes()], WALL_MS), Acks::All);
@@ -422,7 +439,10 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
     let path = slot_path(&shard_directory(std::path::Path::new("/chronik"), ShardId(0)), 0);
     let contents = cluster[damaged].disk.contents(&path).expect("the first segment");
     let needle = b"the value of number 3";
-    let at = contents.windows(needle.len()).position(|window| window == needle).expect("the value is in the WAL segment");
+    let at = contents
+        .windows(needle.len())
+        .position(|window| window == needle)
+        .expect("the value is in the WAL segment");
     cluster[damaged].disk.flip_bit(&path, at as u64, 1);
     // Block its requests for a new peer id for now.
     cluster.lose = Some(Box::new(move |from, _, message| {
@@ -437,9 +457,14 @@ fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
         snapshot.topic(TOPIC).is_some_and(|topic| topic.partitions[0].is_reassigning())
     });
     cluster.advance(500);
-    assert!(is_damaged(&cluster) && peer_of(&cluster).is_none(), "the corrupt replica restarted under its old id {:?}", peer_of(&cluster));
+    assert!(
+        is_damaged(&cluster) && peer_of(&cluster).is_none(),
+        "the corrupt replica restarted under its old id {:?}",
+        peer_of(&cluster)
+    );
     cluster.lose = None;
     cluster.wait_until("the replica has a new peer id", |cluster| peer_of(cluster).is_some());
     assert_ne!(peer_of(&cluster), Some(old));
-    cluster.wait_until("the new replica has caught up", |cluster| cluster.high_watermark(damaged, group) == 10);
+    cluster
+        .wait_until("the new replica has caught up", |cluster| cluster.high_watermark(damaged, group) == 10);
 }

@@ -91,8 +91,9 @@ impl Slow {
     /// Checks that `slow` catches up and keeps every acknowledged record.
     fn catches_up(&mut self, records: i64) {
         let Self { slow, followed, .. } = *self;
-        self.cluster
-            .wait_until("the node has caught up", |cluster| cluster.high_watermark(slow, followed) == records);
+        self.cluster.wait_until("the node has caught up", |cluster| {
+            cluster.high_watermark(slow, followed) == records
+        });
         assert!(!self.cluster[slow].shard.context.driver.is_short());
         assert_eq!(self.cluster.produce(self.leader, followed, value(), Acks::All).error, ErrorCode::None);
         transfer(&mut self.cluster, self.leader, followed, slow);

@@ -137,7 +137,11 @@ fn validation_delays_later_batches_of_the_same_partition_only() {
     let elsewhere = rig.ask(known(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
     rig.settle();
     assert!(rig.take(first).is_none() && rig.take(second).is_none());
-    assert_eq!(outcome(rig.take(elsewhere)).error, ErrorCode::None, "a trusted header needs no helper thread");
+    assert_eq!(
+        outcome(rig.take(elsewhere)).error,
+        ErrorCode::None,
+        "a trusted header needs no helper thread"
+    );
     assert!(rig.shard.context.memory.opening_bytes > 0, "queued batches count against the memory budget");
     rig.hold_jobs = false;
     rig.settle();

@@ -76,7 +76,8 @@ fn node_with_a_full_wal_accepts_metadata_but_no_records() {
         assert!(taken < BATCHES && cluster.high_watermark(full, group) == taken, "{taken}");
 
         cluster[full].shard.context.damaged.clear();
-        cluster.wait_until("the node has caught up", |cluster| cluster.high_watermark(full, group) == BATCHES);
+        cluster
+            .wait_until("the node has caught up", |cluster| cluster.high_watermark(full, group) == BATCHES);
     }
 }
 

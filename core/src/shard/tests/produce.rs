@@ -87,7 +87,11 @@ fn producer_recovered_from_files_is_kept_regardless_of_record_timestamps() {
         rig.checkpoint(group);
         let mut rig = rig.crash();
         rig.advance(DAY_MS / 24);
-        assert_eq!(send(&mut rig), 0, "the retry gets the original offset, with record timestamp {timestamp}");
+        assert_eq!(
+            send(&mut rig),
+            0,
+            "the retry gets the original offset, with record timestamp {timestamp}"
+        );
         rig.now.wall_ms += DAY_MS as i64;
         rig.advance(DAY_MS / 24);
         assert_eq!(send(&mut rig), 1, "the producer expires after producer.id.expiration.ms");
@@ -244,7 +248,11 @@ fn a_full_disk_refuses_produce_at_once_and_recovers_alone() {
         accepted += i64::from(outcome.error == ErrorCode::None);
         (outcome.error != ErrorCode::None).then_some(outcome.error)
     });
-    assert_eq!(refused, Some(ErrorCode::KafkaStorageError), "the batch is rejected without waiting for the request's timeout");
+    assert_eq!(
+        refused,
+        Some(ErrorCode::KafkaStorageError),
+        "the batch is rejected without waiting for the request's timeout"
+    );
     assert_eq!(rig.read_all(group, 0).len() as i64, accepted, "reads continue on a full disk");
     rig.disk.set_faults(SimFaults::default());
     rig.advance(3_000);

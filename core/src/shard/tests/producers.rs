@@ -85,13 +85,18 @@ fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
         (0..steps).for_each(|_| _ = cluster.step());
         cluster.kill(behind, true);
         cluster.restart(behind);
-        cluster
-            .wait_until("the restarted replica catches up", |cluster| cluster.high_watermark(behind, group) == PRODUCERS + 29);
+        cluster.wait_until("the restarted replica catches up", |cluster| {
+            cluster.high_watermark(behind, group) == PRODUCERS + 29
+        });
         cluster.advance(3_000);
         cluster.kill(behind, true);
         cluster.restart(behind);
         cluster.advance(3_000);
-        assert_eq!(producers_on(&cluster, behind, group).len(), PRODUCERS as usize, "restarted after {steps} steps");
+        assert_eq!(
+            producers_on(&cluster, behind, group).len(),
+            PRODUCERS as usize,
+            "restarted after {steps} steps"
+        );
         assert_eq!(producers_on(&cluster, behind, group), producers_on(&cluster, leader, group));
     }
 }

@@ -99,8 +99,14 @@ fn only_a_leader_with_recent_quorum_contact_renews() {
     for node in cluster.names() {
         assert_eq!(is_renewed(&mut cluster[node], partition, epoch, 0), node == leader);
     }
-    assert!(!is_renewed(&mut cluster[leader], partition, epoch, 310), "a suspended leader has no recent quorum contact");
+    assert!(
+        !is_renewed(&mut cluster[leader], partition, epoch, 310),
+        "a suspended leader has no recent quorum contact"
+    );
     cluster.isolate(leader);
     cluster.advance(310);
-    assert!(!is_renewed(&mut cluster[leader], partition, epoch, 0), "an isolated leader has no recent quorum contact");
+    assert!(
+        !is_renewed(&mut cluster[leader], partition, epoch, 0),
+        "an isolated leader has no recent quorum contact"
+    );
 }

@@ -72,7 +72,10 @@ fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
     cluster.kill(follower, true);
     cluster.restart(follower);
     let snapshot = &cluster[follower].shard.context.snapshot;
-    assert!(["one", "two", "three"].iter().all(|name| snapshot.topic(name).is_some()), "all topics survive the restart");
+    assert!(
+        ["one", "two", "three"].iter().all(|name| snapshot.topic(name).is_some()),
+        "all topics survive the restart"
+    );
 }
 
 /// Sets up a follower with several segments on disk, and makes it receive a Raft snapshot whose start is far

@@ -197,10 +197,7 @@ impl Rig {
         let outputs = self.shard.take_outputs();
         let Outputs { replies, messages, peer, turn, jobs, publish, fatal, outdated } = outputs;
         assert_eq!(outdated, None);
-        assert!(
-            peer.is_empty() || !self.setup.cluster.is_empty(),
-            "a single node sends no peer messages"
-        );
+        assert!(peer.is_empty() || !self.setup.cluster.is_empty(), "a single node sends no peer messages");
         self.peer.extend(peer);
         if let Some(why) = fatal {
             self.fatal.get_or_insert(why);
@@ -491,9 +488,18 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
             configuration_index: RaftIndex(0),
             snapshot_data: image.into(),
         };
-        shard.context.driver.create_group(group, &mut shard.context.wal).expect("the metadata Raft group is created");
+        shard
+            .context
+            .driver
+            .create_group(group, &mut shard.context.wal)
+            .expect("the metadata Raft group is created");
     }
-    shard.context.partitions.get_mut(&RaftGroupId::METADATA).expect("the metadata Raft group has a partition").members = members;
+    shard
+        .context
+        .partitions
+        .get_mut(&RaftGroupId::METADATA)
+        .expect("the metadata Raft group has a partition")
+        .members = members;
     shard
 }
 

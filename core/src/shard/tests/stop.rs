@@ -116,7 +116,11 @@ fn a_stop_ends_though_the_others_fill_the_wal() {
     let group = cluster.topic(TOPIC, 1, &[]);
     let mut leader = cluster.leader(group);
     let controller = cluster.leader(chronik_wal::types::RaftGroupId::METADATA);
-    let stops = cluster.others(leader).into_iter().find(|node| *node != controller).expect("a node that leads neither Raft group");
+    let stops = cluster
+        .others(leader)
+        .into_iter()
+        .find(|node| *node != controller)
+        .expect("a node that leads neither Raft group");
     cluster[stops].handle(Event::Stop);
     for _ in 0..40 {
         let records = records_of(&[&vec![7; 100 << 10]], WALL_MS);

@@ -80,12 +80,22 @@ fn grows_at(rate_config: &str, replicas_config: &str) {
         took_ms = cluster.now.mono_ms - start_ms;
         assert!(took_ms < 30_000, "the reassignment completes within 30 s");
         let allowed = took_ms * RATE / 1_000 + BURST_BYTES;
-        assert!(sent.get() <= allowed, "{} bytes were sent in {took_ms} ms, which exceeds the rate", sent.get());
-        assert!(is_acknowledged_soon(&mut cluster, leader, group), "an acknowledgement was delayed {took_ms} ms into the reassignment");
+        assert!(
+            sent.get() <= allowed,
+            "{} bytes were sent in {took_ms} ms, which exceeds the rate",
+            sent.get()
+        );
+        assert!(
+            is_acknowledged_soon(&mut cluster, leader, group),
+            "an acknowledgement was delayed {took_ms} ms into the reassignment"
+        );
         cluster.advance(10);
     }
     let ideal_ms = (BATCHES * BATCH_BYTES) as u64 * 1_000 / RATE;
-    assert!((ideal_ms / 2..ideal_ms * 3).contains(&took_ms), "the reassignment took {took_ms} ms, expected about {ideal_ms} ms");
+    assert!(
+        (ideal_ms / 2..ideal_ms * 3).contains(&took_ms),
+        "the reassignment took {took_ms} ms, expected about {ideal_ms} ms"
+    );
     assert_eq!(cluster.leader(group), leader, "throttling causes no leader change");
     cluster.wait_until("the new replica has caught up", |cluster| {
         cluster.high_watermark(joiner, group) == cluster.high_watermark(leader, group)

@@ -105,7 +105,10 @@ fn the_files_of_a_damaged_partition_go_with_its_topic() {
     let path = slot_path(&shard_directory(std::path::Path::new("/chronik"), ShardId(0)), 0);
     let contents = rig.disk.contents(&path).expect("the first segment");
     let needle = b"the value of number 3";
-    let at = contents.windows(needle.len()).position(|window| window == needle).expect("the value is in the WAL segment");
+    let at = contents
+        .windows(needle.len())
+        .position(|window| window == needle)
+        .expect("the value is in the WAL segment");
     rig.disk.flip_bit(&path, at as u64, 1);
     let mut rig = rig.crash();
     assert!(rig.shard.context.damaged.contains_key(&old));
@@ -133,7 +136,11 @@ fn partitions_are_added() {
     }
     let groups: Vec<RaftGroupId> = (0..3).map(|number| rig.group(TOPIC, number)).collect();
     for group in &groups {
-        assert_eq!(rig.produce(*group, value()).error, ErrorCode::None, "each new partition has a leader immediately");
+        assert_eq!(
+            rig.produce(*group, value()).error,
+            ErrorCode::None,
+            "each new partition has a leader immediately"
+        );
     }
     let mut rig = rig.crash();
     for group in groups {

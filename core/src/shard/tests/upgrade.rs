@@ -49,9 +49,17 @@ fn new_features_are_enabled_once_every_node_supports_them() {
     }
     cluster.advance(1_000);
     assert_eq!(try_large(&mut cluster, "early"), INVALID_CONFIG);
-    assert_eq!(try_topic(&mut cluster, "__transaction_state", &[]), INVALID_TOPIC, "transactions are disabled while a node is older");
+    assert_eq!(
+        try_topic(&mut cluster, "__transaction_state", &[]),
+        INVALID_TOPIC,
+        "transactions are disabled while a node is older"
+    );
     assert_eq!(cluster[2].shard.context.snapshot.features.transaction_version, 0);
-    assert_eq!(try_topic(&mut cluster, "early", &COMPACT), INVALID_CONFIG, "an older node could not read a compacted log");
+    assert_eq!(
+        try_topic(&mut cluster, "early", &COMPACT),
+        INVALID_CONFIG,
+        "an older node could not read a compacted log"
+    );
     for node in 1..=3 {
         assert_eq!(try_security(&mut cluster, node), ResponseError::UnsupportedVersion);
     }
@@ -77,15 +85,24 @@ fn new_features_are_enabled_once_every_node_supports_them() {
     cluster.kill(3, true);
     cluster.restart(3);
     cluster.advance(1_000);
-    assert!(!cluster[1].shard.context.snapshot.has_compacted, "compaction is unused, so an older node may still join");
+    assert!(
+        !cluster[1].shard.context.snapshot.has_compacted,
+        "compaction is unused, so an older node may still join"
+    );
     assert_eq!(cluster[2].shard.context.snapshot.features.transaction_version, 2);
     assert!(!cluster[2].shard.context.snapshot.has_transactions);
     assert_eq!(try_topic(&mut cluster, "__transaction_state", &[]), 0);
     assert_eq!(try_topic(&mut cluster, "compacted", &COMPACT), 0);
     cluster.advance(1_000);
     for node in 1..=3 {
-        assert!(cluster[node].shard.context.snapshot.has_compacted, "an older node could not read the compacted topic");
-        assert!(cluster[node].shard.context.snapshot.has_transactions, "an older node could not read the transaction state topic");
+        assert!(
+            cluster[node].shard.context.snapshot.has_compacted,
+            "an older node could not read the compacted topic"
+        );
+        assert!(
+            cluster[node].shard.context.snapshot.has_transactions,
+            "an older node could not read the transaction state topic"
+        );
     }
     let group = cluster[1].group("large", 0);
     let leader = cluster.leader(group);

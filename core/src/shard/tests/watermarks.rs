@@ -69,7 +69,11 @@ fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
     assert_eq!(lost.take(), 64, "the peer connection is not flooded");
 
     cluster[1].handle(Event::OlderNode(NodeId(3), GROUPS_FROM - 1));
-    assert_eq!((ask(&mut cluster, partitions()), lost.get()), ((without(3), 0), 0), "no request is sent to a node that is too old to decode it");
+    assert_eq!(
+        (ask(&mut cluster, partitions()), lost.get()),
+        ((without(3), 0), 0),
+        "no request is sent to a node that is too old to decode it"
+    );
     cluster.kill(2, true);
     assert_eq!(ask(&mut cluster, partitions()), (vec![None; all.len()], 0));
 }

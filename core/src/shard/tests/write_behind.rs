@@ -78,7 +78,10 @@ fn recovery_resumes_at_the_end_of_files_and_wal() {
     }
     let unwritten = rig.shard.context.partitions[&group].unwritten_bytes;
     rig.advance(1_000);
-    assert_eq!(rig.shard.context.partitions[&group].unwritten_bytes, 0, "all {unwritten} recovered bytes are written to the files");
+    assert_eq!(
+        rig.shard.context.partitions[&group].unwritten_bytes, 0,
+        "all {unwritten} recovered bytes are written to the files"
+    );
 }
 
 #[test]

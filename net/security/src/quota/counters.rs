@@ -111,7 +111,10 @@ mod tests {
         let counters = Counters::default();
         let held: Vec<_> = (0..RATES_MAX + 10).map(|name| counters.rate(KEY, client(name), 0)).collect();
         assert_eq!(count(&counters), RATES_MAX);
-        assert!(Arc::ptr_eq(&held[RATES_MAX], &held[RATES_MAX + 9]), "entities beyond the limit must share one counter");
+        assert!(
+            Arc::ptr_eq(&held[RATES_MAX], &held[RATES_MAX + 9]),
+            "entities beyond the limit must share one counter"
+        );
         drop(held);
         let _ = counters.rate(KEY, client(RATES_MAX + 10), 5000);
         assert_eq!(count(&counters), 1);

@@ -76,10 +76,16 @@ mod tests {
     fn every_consumer_is_served_and_together_they_keep_the_quota() {
         for sizes in [&[1_000_000, 4_000_000][..], &[10_000, 8_000_000], &[500_000; 8], &[100_000]] {
             let counts = responses(sizes);
-            assert!(counts.iter().all(|count| *count >= 20), "consumers with response sizes {sizes:?} received {counts:?} responses");
+            assert!(
+                counts.iter().all(|count| *count >= 20),
+                "consumers with response sizes {sizes:?} received {counts:?} responses"
+            );
             let bytes: u64 = std::iter::zip(sizes, &counts).map(|(size, count)| size * count).sum();
             let share = bytes as f64 / (LIMIT * RUN_MS / 1_000) as f64;
-            assert!((0.95..1.05).contains(&share), "consumers with response sizes {sizes:?} used {share} times the quota");
+            assert!(
+                (0.95..1.05).contains(&share),
+                "consumers with response sizes {sizes:?} used {share} times the quota"
+            );
         }
     }
 

@@ -155,7 +155,11 @@ mod tests {
         assert_eq!(found(&set, Some("curve"), ES256), "other algorithm");
         assert_eq!(found(&set, Some("secret"), Algorithm::HS256), "nothing");
         assert_eq!(found(&set, None, RS256), "key");
-        assert_eq!(found(&set, None, PS256), "nothing", "a token without a key id must not match if two keys allow its algorithm");
+        assert_eq!(
+            found(&set, None, PS256),
+            "nothing",
+            "a token without a key id must not match if two keys allow its algorithm"
+        );
     }
 
     #[test]

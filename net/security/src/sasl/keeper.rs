@@ -152,7 +152,11 @@ mod tests {
         let shared = Shared::default();
         let mut keeper = Keeper::new(read, HOUR_MS);
         assert_eq!((keeper.turn(&shared, 5), count.get()), (HOUR_MS, 1));
-        assert_eq!((keeper.turn(&shared, 6), count.get()), (HOUR_MS - 1, 1), "a spurious wake-up must not cause a refresh");
+        assert_eq!(
+            (keeper.turn(&shared, 6), count.get()),
+            (HOUR_MS - 1, 1),
+            "a spurious wake-up must not cause a refresh"
+        );
 
         for number in 0..1000 {
             shared.is_wanted.store(true, Ordering::Relaxed);

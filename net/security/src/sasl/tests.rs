@@ -179,7 +179,10 @@ fn unknown_user_gets_a_stable_unique_salt() {
     assert_eq!(of_token(), of_token());
     assert_ne!(once, of_token(), "equal salts would reveal that the user does not exist");
     let known = Credential::of_password(SHA_512, "x", 8192);
-    assert!(known.salt().len().abs_diff(26) < 5, "the salt of a real user must have about the same length as a fake salt");
+    assert!(
+        known.salt().len().abs_diff(26) < 5,
+        "the salt of a real user must have about the same length as a fake salt"
+    );
 }
 
 #[test]

@@ -95,12 +95,17 @@ fn fits(
     match chain.iter().position(|one| is_certificate_of(one, signer)) {
         Some(0) => Ok(()),
         Some(_) => {
-            let wrong = format!("the certificate for the key {} is not the first one in the file", key.display());
+            let wrong =
+                format!("the certificate for the key {} is not the first one in the file", key.display());
             Err(TlsError::new(certificate.display(), wrong, "put it first, then the intermediates"))
         }
         None => {
             let wrong = format!("is not the key of the certificate in {}", certificate.display());
-            Err(TlsError::new(key.display(), wrong, "specify a certificate and a key that were issued together"))
+            Err(TlsError::new(
+                key.display(),
+                wrong,
+                "specify a certificate and a key that were issued together",
+            ))
         }
     }
 }

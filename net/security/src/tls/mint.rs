@@ -66,7 +66,9 @@ impl Authority {
     /// Loads an existing CA. `certificate_pem` has the CA's certificate first, followed by its issuers, if
     /// any.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, TlsError> {
-        let unusable = |wrong: &str| TlsError::new("CA certificate", wrong, "specify the PEM file of the CA certificate");
+        let unusable = |wrong: &str| {
+            TlsError::new("CA certificate", wrong, "specify the PEM file of the CA certificate")
+        };
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable("holds no PEM certificate"))?;
         let facts = Facts::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
@@ -74,10 +76,19 @@ impl Authority {
             return Err(unusable("is not a CA and cannot sign certificates"));
         }
         // Omit the reason, because it could reveal something about the key.
-        let key = KeyPair::from_pem(key_pem)
-            .map_err(|_| TlsError::new("CA key", "is not a PKCS#8 key in PEM format", "specify the PEM file of the CA's key"))?;
+        let key = KeyPair::from_pem(key_pem).map_err(|_| {
+            TlsError::new(
+                "CA key",
+                "is not a PKCS#8 key in PEM format",
+                "specify the PEM file of the CA's key",
+            )
+        })?;
         if facts.public_key != key.subject_public_key_info() {
-            return Err(TlsError::new("CA key", "does not match the CA certificate", "specify the PEM file of the CA's key"));
+            return Err(TlsError::new(
+                "CA key",
+                "does not match the CA certificate",
+                "specify the PEM file of the CA's key",
+            ));
         }
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|error| failed(&error))?;
         Ok(Self {

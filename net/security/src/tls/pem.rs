@@ -80,8 +80,11 @@ fn exposure(path: &Path) -> Option<String> {
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
-    let place =
-        if path.as_os_str().is_empty() { "(no file specified)".to_owned() } else { path.display().to_string() };
+    let place = if path.as_os_str().is_empty() {
+        "(no file specified)".to_owned()
+    } else {
+        path.display().to_string()
+    };
     let remedy = match error.kind() {
         std::io::ErrorKind::InvalidData | std::io::ErrorKind::FileTooLarge => "specify a PEM file",
         _ => "check the path and who owns the file",

@@ -245,5 +245,9 @@ fn cluster_apis_match_kafka_byte_for_byte() {
         }
         checked += 1;
     }
-    assert_eq!(checked, 2 * (3 + 2 + 1 + 3 + 3 + 1 + 1 + 1), "the request and response of every version must be checked");
+    assert_eq!(
+        checked,
+        2 * (3 + 2 + 1 + 3 + 3 + 1 + 1 + 1),
+        "the request and response of every version must be checked"
+    );
 }

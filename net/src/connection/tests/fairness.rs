@@ -30,6 +30,9 @@ fn other_tasks_run_while_frames_of_any_length_pour_in() {
         let longest = longest.recv_timeout(Duration::from_secs(60)).unwrap();
         // A task yields only after the receive that reaches its limit, and the order of the two tasks may
         // change.
-        assert!(longest < 4 * BYTES_PER_TURN, "{longest} bytes were received without yielding, in frames of {length} bytes");
+        assert!(
+            longest < 4 * BYTES_PER_TURN,
+            "{longest} bytes were received without yielding, in frames of {length} bytes"
+        );
     }
 }

@@ -229,7 +229,10 @@ impl Encoder {
     pub fn encode(&mut self, frame: Frame, version: u16, mut take: impl FnMut(Bytes)) {
         let part_count = u16::try_from(frame.parts.len()).expect("parts are bounded");
         let body_bytes = u32::try_from(frame.body_bytes()).expect("a body is bounded");
-        assert!(body_bytes as usize <= PIECE_BODY_BYTES_MAX, "a frame body of {body_bytes} bytes is too large to send in one piece");
+        assert!(
+            body_bytes as usize <= PIECE_BODY_BYTES_MAX,
+            "a frame body of {body_bytes} bytes is too large to send in one piece"
+        );
         let front_bytes = HEADER_BYTES + LENGTH_BYTES * frame.parts.len();
         if self.arena.capacity() < front_bytes {
             self.arena = BytesMut::with_capacity(front_bytes.max(ARENA_BYTES));

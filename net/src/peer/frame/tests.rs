@@ -143,7 +143,11 @@ fn lengths_out_of_bounds_are_refused_before_anything_is_allocated() {
             header.body_bytes = U32::new(bytes);
             header.part_count = U16::new(parts);
         });
-        assert_eq!(read(&mut decoder(), &header).unwrap_err(), FrameError::Parts, "body of {bytes} bytes with {parts} parts");
+        assert_eq!(
+            read(&mut decoder(), &header).unwrap_err(),
+            FrameError::Parts,
+            "body of {bytes} bytes with {parts} parts"
+        );
     }
 }
 

@@ -178,7 +178,10 @@ mod tests {
         assert_eq!(operations.abandon(writes), Abandoned::Runs);
         assert_eq!(operations.abandon(waits), Abandoned::Waits(0));
         assert_eq!(operations.abandon(answered), Abandoned::Answered);
-        assert!(!bytes.is_unique() && Arc::strong_count(&file) == 2, "the buffer and file must stay alive while the kernel may use them");
+        assert!(
+            !bytes.is_unique() && Arc::strong_count(&file) == 2,
+            "the buffer and file must stay alive while the kernel may use them"
+        );
         assert!(
             operations.complete(writes as u64, 3).is_none() && operations.complete(waits as u64, 0).is_none()
         );

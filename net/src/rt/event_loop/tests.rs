@@ -40,15 +40,15 @@ fn task_runs_immediately_until_its_first_wait_and_yields_to_others() {
 fn timers_fire_in_time_beside_a_task_that_always_yields() {
     on_a_loop(|| async {
         let began = Instant::now();
-        let busy = async {
+        let busy = || async {
             loop {
                 yield_now().await;
             }
         };
         for _ in 0..10 {
-            or(sleep(Duration::from_millis(2)), busy_or_never(&busy)).await;
+            or(sleep(Duration::from_millis(2)), busy()).await;
         }
-        or(busy, sleep(Duration::from_millis(10))).await;
+        or(busy(), sleep(Duration::from_millis(10))).await;
         let took = began.elapsed();
         assert!(took >= Duration::from_millis(30), "{took:?}");
         assert_eq!(with_current(|event_loop| event_loop.timers.borrow().is_empty()), Some(true));

@@ -248,7 +248,10 @@ fn a_storm_of_elections_is_bounded() {
         begun += stand;
         now_ms += 5;
     }
-    assert!(now_ms < 1050, "the elections lasted until {now_ms} ms: each success must allow more concurrent elections");
+    assert!(
+        now_ms < 1050,
+        "the elections lasted until {now_ms} ms: each success must allow more concurrent elections"
+    );
     assert_eq!(begun, GROUPS);
     for id in 2..=GROUPS {
         replica.driver.remove_group(RaftGroupId(id), &mut replica.sink);

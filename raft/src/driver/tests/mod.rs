@@ -58,7 +58,10 @@ impl Shard {
         while self.driver.run_ready(&mut self.sink, &mut self.out) {}
         for committed in self.out.committed.drain(..) {
             let last = committed.entries.last().unwrap().index;
-            assert!(last <= self.sink.last_index(committed.group), "an entry was returned as committed before it was durable");
+            assert!(
+                last <= self.sink.last_index(committed.group),
+                "an entry was returned as committed before it was durable"
+            );
             self.committed.extend(committed.entries);
         }
         assert!(
@@ -356,7 +359,10 @@ fn tail_stays_within_its_budget_and_evicts_only_released_entries() {
     }
     assert!(shard.driver.tail_bytes() <= 10_000);
     assert_eq!(shard.driver.tail_bytes(), shard.driver.tail(GROUP).unwrap().bytes());
-    assert!(shard.driver.tail(GROUP).unwrap().len() > 20, "the newest released entries stay in the tail as a cache");
+    assert!(
+        shard.driver.tail(GROUP).unwrap().len() > 20,
+        "the newest released entries stay in the tail as a cache"
+    );
     shard.propose(1).unwrap();
     shard.settle();
     assert!(shard.driver.remove_group(GROUP, &mut shard.sink));
@@ -427,7 +433,10 @@ fn three_thousand_idle_groups_cost_nothing() {
     }
     let after = shard.driver.counters();
     assert!(after.visits - before.visits <= 400, "visits: {}", after.visits - before.visits);
-    assert_eq!(after.states_written, before.states_written, "a change of only the commit index must not write the group's state");
+    assert_eq!(
+        after.states_written, before.states_written,
+        "a change of only the commit index must not write the group's state"
+    );
 }
 
 #[test]

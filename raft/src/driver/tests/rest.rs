@@ -271,7 +271,10 @@ fn quiescent_follower_is_woken_when_its_leader_requests_votes() {
         let said = replica.out.messages.drain(..).map(|outgoing| outgoing.message);
         said.into_iter().any(|m| m.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !m.reject)
     };
-    assert!((30..=900).step_by(30).any(grants), "the follower must grant the pre-vote within three election timeouts");
+    assert!(
+        (30..=900).step_by(30).any(grants),
+        "the follower must grant the pre-vote within three election timeouts"
+    );
 }
 
 #[test]
@@ -287,7 +290,10 @@ fn quiescent_follower_is_woken_by_messages_from_its_leader() {
         replica.driver.tick(3_600_000);
         replica.driver.tick(3_600_030);
         replica.run();
-        assert!(replica.out.messages.iter().all(|outgoing| outgoing.to == PeerId(2)), "the follower must not start an election");
+        assert!(
+            replica.out.messages.iter().all(|outgoing| outgoing.to == PeerId(2)),
+            "the follower must not start an election"
+        );
     }
 }
 

@@ -56,7 +56,10 @@ fn leader_keeps_leading_after_its_shard_stalls() {
                 }
                 replica.driver.tick(now_ms + later_ms);
                 replica.turn();
-                assert!(leads(&replica), "phase {phase}: the leader stepped down {later_ms} ms after a stall of {stall_ms} ms");
+                assert!(
+                    leads(&replica),
+                    "phase {phase}: the leader stepped down {later_ms} ms after a stall of {stall_ms} ms"
+                );
             }
             assert!(replica.driver.has_quorum_contact(GROUP, now_ms + 900));
         }

@@ -157,9 +157,9 @@ impl Partition<'_> {
                     }),
                 }
                 match by_value.get(value) {
-                    None => {
-                        findings.add(Kind::Invented, || format!("{place:?} at {offset}: a consumer read {value}, which no producer sent"))
-                    }
+                    None => findings.add(Kind::Invented, || {
+                        format!("{place:?} at {offset}: a consumer read {value}, which no producer sent")
+                    }),
                     Some(send) if send.outcome == Outcome::Refused && !log.values().any(|v| v == value) => {
                         findings.add(Kind::Refused, || format!("{send:?} was read at {offset}"));
                     }

@@ -323,7 +323,11 @@ fn segments_that_startup_verifies_are_not_compacted() {
     let limits = CompactionLimits { checkpoint: Some(point.segment_base), ..rig.limits() };
     let synced = rig.log.compactable(&limits);
     rig.sync();
-    assert_eq!(rig.log.compactable(&limits), synced, "eligibility depends on the checkpoint, not on what is synced");
+    assert_eq!(
+        rig.log.compactable(&limits),
+        synced,
+        "eligibility depends on the checkpoint, not on what is synced"
+    );
     assert!(rig.log.compactable(&rig.limits()).dirty_bytes > synced.dirty_bytes);
     let young = CompactionLimits { min_lag_ms: 5_000, wall_ms: 5_000, ..rig.limits() };
     assert_eq!(rig.log.compactable(&young), Compactable::default());
@@ -375,7 +379,9 @@ fn compacted_segment_is_discarded_if_retention_drops_its_sources() {
     };
     let job = rig.drop_below(KafkaOffset(30), 0, 0).unwrap();
     rig.run(job).unwrap();
-    let Err(discard) = rig.log.replace(new, 0, 0) else { panic!("the replacement must fail, because its source segments were dropped") };
+    let Err(discard) = rig.log.replace(new, 0, 0) else {
+        panic!("the replacement must fail, because its source segments were dropped")
+    };
     rig.run(*discard).unwrap();
     let names = rig.disk.list_dir(&rig.dir()).unwrap();
     assert!(names.iter().all(|entry| !entry.name.ends_with(".cleaned")));

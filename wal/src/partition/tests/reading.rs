@@ -88,7 +88,11 @@ fn timestamp_search_matches_a_linear_scan() {
     for timestamp in (900..16_000).step_by(37) {
         for from in [0, 7, 100] {
             let wanted = records.iter().find(|record| record.1 >= timestamp && record.0 >= from);
-            assert_eq!(rig.find_time(timestamp, from), wanted.copied(), "timestamp {timestamp}, from offset {from}");
+            assert_eq!(
+                rig.find_time(timestamp, from),
+                wanted.copied(),
+                "timestamp {timestamp}, from offset {from}"
+            );
         }
     }
     let highest = records.iter().map(|record| record.1).max().unwrap();
@@ -156,7 +160,12 @@ fn large_reads(mut rig: Rig) -> Rig {
                 read_bytes.extend_from_slice(&read.data);
                 next = read.next_offset.0;
             }
-            assert!(read_bytes == all, "the {} bytes read differ from the {} bytes written", read_bytes.len(), all.len());
+            assert!(
+                read_bytes == all,
+                "the {} bytes read differ from the {} bytes written",
+                read_bytes.len(),
+                all.len()
+            );
         }
     }
     rig

@@ -102,7 +102,10 @@ fn a_log_start_within_a_segment_keeps_it() {
     rig.run(job).unwrap();
     assert_eq!(rig.log.start().base_offset, KafkaOffset(2));
     assert_eq!(rig.try_read(3, 1, true).unwrap().unwrap().next_offset, KafkaOffset(4));
-    assert!(rig.drop_below(KafkaOffset(10), 0, 0).is_some(), "all segments except the active one can be dropped");
+    assert!(
+        rig.drop_below(KafkaOffset(10), 0, 0).is_some(),
+        "all segments except the active one can be dropped"
+    );
 }
 
 #[test]

@@ -63,7 +63,11 @@ fn segments_roll_by_the_time_of_their_first_batch() {
     assert_eq!(rig.log.segment_count(), 1);
     rig.wall_ms += 1_000_000;
     rig.append(&[maker.other(EntryKind::Empty, &[])]);
-    assert_eq!(rig.log.segment_count(), 1, "wall-clock time is ignored, and only a batch triggers a time-based roll");
+    assert_eq!(
+        rig.log.segment_count(),
+        1,
+        "wall-clock time is ignored, and only a batch triggers a time-based roll"
+    );
     rig.append(&[maker.batch(1, 1)]);
     assert_eq!(rig.log.segment_count(), 2);
 }

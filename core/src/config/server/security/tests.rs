@@ -90,7 +90,11 @@ fn the_manuals_secured_node_is_read() {
     assert_eq!(clients.mechanisms, [Mechanism::ScramSha512, Mechanism::OauthBearer]);
     assert_eq!((clients.mapping.as_str(), clients.reauthenticate_ms), ("DEFAULT", 0));
     let tls = clients.tls.as_ref().unwrap();
-    assert_eq!(tls.files.certificate, PathBuf::from("/etc/chronik/tls/node.pem"), "the path is relative to the node file");
+    assert_eq!(
+        tls.files.certificate,
+        PathBuf::from("/etc/chronik/tls/node.pem"),
+        "the path is relative to the node file"
+    );
     assert_eq!(tls.files.key, PathBuf::from("/etc/chronik/node.key"));
     assert_eq!(tls.client_auth, ClientAuth::None);
     assert_eq!(tls.versions, [TlsVersion::Tls12, TlsVersion::Tls13]);
@@ -101,7 +105,11 @@ fn the_manuals_secured_node_is_read() {
     let tls = machines.tls.as_ref().unwrap();
     assert_eq!(tls.client_auth, ClientAuth::Required);
     assert_eq!(tls.files.certificate, PathBuf::from("/etc/chronik/tls/node.pem"), "of [tls]");
-    assert_eq!(tls.files.trusted, Some(PathBuf::from("/etc/chronik/tls/machines.pem")), "the listener's own CA file overrides that of [tls]");
+    assert_eq!(
+        tls.files.trusted,
+        Some(PathBuf::from("/etc/chronik/tls/machines.pem")),
+        "the listener's own CA file overrides that of [tls]"
+    );
 
     assert_eq!(security.links.mode, LinksMode::Require);
     let files = security.links.files.as_ref().unwrap();

@@ -112,7 +112,11 @@ fn no_task_is_active_twice_nor_in_one_process_twice() {
         }
         assert!(beats[..member_count].iter().all(|beat| tasks_of(&beat.active).len() == 12 / member_count));
         assert_eq!(beats.iter().flat_map(|beat| tasks_of(&beat.standby)).count(), copies);
-        assert_eq!(endpoints.len(), member_count - 1, "the two threads of one process must share one endpoint");
+        assert_eq!(
+            endpoints.len(),
+            member_count - 1,
+            "the two threads of one process must share one endpoint"
+        );
     }
 }
 

@@ -56,7 +56,10 @@ fn records_round_trip_and_corruption_is_rejected() {
     let bytes = value.encode();
     assert_eq!(TransactionValue::decode(&bytes).unwrap(), value);
     for length in 0..bytes.len() {
-        assert!(TransactionValue::decode(&bytes[..length]).is_err(), "a record truncated to {length} bytes must not decode");
+        assert!(
+            TransactionValue::decode(&bytes[..length]).is_err(),
+            "a record truncated to {length} bytes must not decode"
+        );
     }
     for at in 0..bytes.len() {
         let mut flipped = bytes.to_vec();

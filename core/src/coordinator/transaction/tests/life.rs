@@ -46,7 +46,11 @@ fn markers_are_retried_until_they_are_written() {
     bench.advance(1_100);
     assert_eq!(bench.orders.len(), 2, "the markers are resent after their replies were lost");
     bench.mark(ErrorCode::TransactionCoordinatorFenced);
-    assert_eq!(bench.state(), State::CompleteAbort, "a fenced marker counts as written by the newer coordinator");
+    assert_eq!(
+        bench.state(),
+        State::CompleteAbort,
+        "a fenced marker counts as written by the newer coordinator"
+    );
 }
 
 #[test]
@@ -143,7 +147,10 @@ fn an_unused_transactional_id_expires() {
     bench.advance(9_000);
     assert_eq!(bench.state(), State::CompleteCommit);
     bench.advance(2_000);
-    assert!(bench.log.last().is_some_and(|record| record.value.is_none()), "the last record must be a tombstone");
+    assert!(
+        bench.log.last().is_some_and(|record| record.value.is_none()),
+        "the last record must be a tombstone"
+    );
     let unknown = TransactionAnswer::Refused(ErrorCode::InvalidProducerIdMapping);
     assert_eq!((bench.begin(known, 1), bench.end(known, true, 1)), (unknown.clone(), unknown));
     bench.fail_over(2);

@@ -51,8 +51,14 @@ fn the_leader_is_fenced_by_term_and_never_forgotten() {
     assert_eq!(world.leader("a"), None);
     let leader = |node, epoch| Some(Leader { node: NodeId(node), epoch: LeaderEpoch(epoch) });
     assert!(world.builder.leader_changed(&id, 0, Term(5), NodeId(2)));
-    assert!(!world.builder.leader_changed(&id, 0, Term(4), NodeId(3)), "a leader of an older term must be ignored");
-    assert!(!world.builder.leader_changed(&id, 0, Term(5), NodeId(3)), "a second leader of the same term must be ignored");
+    assert!(
+        !world.builder.leader_changed(&id, 0, Term(4), NodeId(3)),
+        "a leader of an older term must be ignored"
+    );
+    assert!(
+        !world.builder.leader_changed(&id, 0, Term(5), NodeId(3)),
+        "a second leader of the same term must be ignored"
+    );
     assert!(!world.builder.leader_changed(&id, 1, Term(9), NodeId(3)), "no such partition");
     assert!(!world.builder.leader_changed(&Uuid::from_u128(2), 0, Term(9), NodeId(3)), "no such topic");
     assert_eq!(world.leader("a"), leader(2, 5));

@@ -137,7 +137,11 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
     for (at, id) in GROUPS.iter().enumerate().take(2) {
         let found = &after.groups[id];
         let (state, was) = (found.state.as_ref().unwrap(), before.groups[id].state.as_ref().unwrap());
-        assert_eq!(found.entries.len(), 7, "all entries must be kept, including those that were not known to be committed");
+        assert_eq!(
+            found.entries.len(),
+            7,
+            "all entries must be kept, including those that were not known to be committed"
+        );
         assert_eq!(state.hard.commit, RaftIndex(7));
         assert!(state.hard.term.0 >= 3 + TERM_LEAP && state.hard.vote == PeerId(0));
         assert!(state.peer > was.peer, "the replica must get a new peer id");
@@ -179,7 +183,10 @@ fn recovery_is_atomic_under_a_crash_at_any_write() {
         assert!(after.damage.is_empty(), "step {step}");
         assert_eq!(after.groups[&GROUPS[1]].entries.len(), 7, "step {step}");
         if done {
-            assert!(step > 10, "the recovery finished before write {step}, so too few crash points were tested");
+            assert!(
+                step > 10,
+                "the recovery finished before write {step}, so too few crash points were tested"
+            );
             return;
         }
     }

@@ -72,7 +72,10 @@ fn removed_node_stays_connected_until_it_has_left_the_metadata_quorum() {
     snapshot.departures = Arc::new(Departures { removed, ..Departures::default() });
     let now = members(&configured(), &snapshot, Uuid::nil());
     assert!(!now.nodes.contains_key(&4) && now.removed.contains(&directory));
-    assert!(now.removed.contains(&Uuid::from_u128(3)), "a removed node is rejected even though the node file lists it");
+    assert!(
+        now.removed.contains(&Uuid::from_u128(3)),
+        "a removed node is rejected even though the node file lists it"
+    );
     assert!(!known_addresses(NodeId(1), &configured(), &snapshot).contains_key(&NodeId(4)));
 }
 
@@ -86,7 +89,11 @@ fn advertised_address_is_used_until_it_fails_or_the_metadata_changes() {
     addresses.hear(NodeId(9), address("new"));
     assert_eq!(text(&addresses.all()), [(2, "moved"), (3, "three"), (9, "new")]);
     addresses.learn(known("two"));
-    assert_eq!(text(&addresses.all()), [(2, "moved"), (3, "three"), (9, "new")], "unchanged metadata does not replace an advertised address");
+    assert_eq!(
+        text(&addresses.all()),
+        [(2, "moved"), (3, "three"), (9, "new")],
+        "unchanged metadata does not replace an advertised address"
+    );
     addresses.learn(known("registered"));
     assert_eq!(text(&addresses.all()), [(2, "registered"), (3, "three"), (9, "new")]);
     assert!(

@@ -92,12 +92,22 @@ fn describe_configs_has_kafkas_names_for_the_nodes_own_keys() {
     ] {
         assert_eq!(config.kafka.get(name).map(String::as_str), Some(value), "{name}");
     }
-    assert_eq!(config.kafka.get("ssl.client.auth"), None, "no value is reported when the listeners have different values");
-    assert!(!config.kafka.contains_key("super.users"), "Kafka does not report super.users in DescribeConfigs");
+    assert_eq!(
+        config.kafka.get("ssl.client.auth"),
+        None,
+        "no value is reported when the listeners have different values"
+    );
+    assert!(
+        !config.kafka.contains_key("super.users"),
+        "Kafka does not report super.users in DescribeConfigs"
+    );
     let by_kafkas_names = from_file(BY_KAFKAS_NAMES).unwrap().kafka;
     assert_eq!(by_kafkas_names["sasl.server.max.receive.size"], "65536");
     assert_eq!(by_kafkas_names["ssl.client.auth"], "required");
-    assert_eq!(by_kafkas_names["ssl.keystore.location"], "tls/both.pem", "the path is reported as it was written");
+    assert_eq!(
+        by_kafkas_names["ssl.keystore.location"], "tls/both.pem",
+        "the path is reported as it was written"
+    );
 }
 
 #[test]
