@@ -21,8 +21,10 @@
 //! - A cross-shard message is never lost, and it always wakes its receiver. Senders never block.
 
 pub mod acceptor;
-pub mod codec;
 pub mod connection;
 pub mod frame_reader;
 pub mod peer;
 pub mod rt;
+
+pub use chronik_net_codec as codec;
+pub use chronik_net_codec::flexible;

@@ -24,7 +24,7 @@ use crate::fuzz_bodies::{partition_identity, wal_identity};
 use crate::fuzz_security;
 
 /// The wire formats, byte for byte as Kafka 4.3.1 writes them.
-const GOLDEN: &str = include_str!("../../net/src/codec/tests/golden.txt");
+const GOLDEN: &str = include_str!("../../net/codec/src/tests/golden.txt");
 
 /// Returns at least one valid input for the fuzz body `target`.
 #[must_use]

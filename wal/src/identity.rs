@@ -21,9 +21,11 @@ use std::fmt::Write as _;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+pub use chronik_wal_format::layout::{is_storable, shard_of};
+
 use crate::disk::{Disk, create_dirs_durably, read_file, replace_file, sync_parent};
 use crate::frame::WalIdentity;
-use crate::types::{NodeId, RaftGroupId, ShardId};
+use crate::types::{NodeId, ShardId};
 
 /// The newest supported format version of the data directory. Newer versions are rejected (rule 25).
 pub const DIRECTORY_VERSION: u32 = 2;
@@ -33,8 +35,6 @@ const WITH_WAL_VERSION: u32 = 1;
 pub const SHARDS_MAX: u16 = 1024;
 /// Maximum file size to read. The format needs about 200 bytes plus a path.
 const FILE_MAX: usize = 8192;
-/// Maximum path length on Linux.
-const PATH_MAX: usize = 4095;
 /// Maximum length of a cluster id. Kafka's ids have 22 characters; ids from elsewhere may be longer.
 const CLUSTER_ID_MAX: usize = 64;
 
@@ -123,14 +123,6 @@ pub fn new_directory_id() -> [u8; 16] {
     id[6] = id[6] & 0x0f | 0x40;
     id[8] = id[8] & 0x3f | 0x80;
     id
-}
-
-/// Returns the shard that owns a Raft group, given the number of shards. Group 0 is always on shard 0. This
-/// mapping must never change, because the WAL layout depends on it.
-#[must_use]
-pub fn shard_of(group: RaftGroupId, shards: u16) -> ShardId {
-    let shard = group.0 % u64::from(shards.max(1));
-    ShardId(u16::try_from(shard).expect("less than a u16"))
 }
 
 impl Identity {
@@ -278,13 +270,6 @@ impl Identity {
     }
 }
 
-/// Whether a path can be the value of [`Identity::wal_dir`].
-#[must_use]
-pub fn is_storable(path: &Path) -> bool {
-    let text = path.to_str().filter(|text| text.len() <= PATH_MAX && !text.contains(['\n', '\r']));
-    path.is_absolute() && text.is_some()
-}
-
 enum ParseFault {
     Damaged(String),
     Version(u32),
@@ -299,6 +284,7 @@ fn parse_hex(text: &str) -> Option<[u8; 16]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::RaftGroupId;
     use crate::disk::SimDisk;
     use crate::disk::sim::Survival;
 

@@ -40,8 +40,6 @@
 //!   that a crash interrupted.
 //! - Every length read from a disk or a producer is checked before it is used.
 
-pub mod batch;
-pub mod compress;
 pub mod disk;
 pub mod entry;
 pub mod epochs;
@@ -51,14 +49,13 @@ pub mod levels;
 pub mod lock;
 pub mod partition;
 pub mod placing;
-pub mod planted;
 pub mod producer_state;
-pub mod records;
 pub mod recovery;
 pub mod reshard;
 pub mod shard_wal;
 pub mod tail;
 #[cfg(test)]
 pub(crate) mod test_batch;
-pub mod types;
 pub mod write_cache;
+
+pub use chronik_wal_format::{batch, compress, planted, records, types};

@@ -26,6 +26,7 @@
 use std::mem::{MaybeUninit, offset_of, size_of};
 
 use bytes::{Bytes, BytesMut};
+pub use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX, PIECES_FROM};
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -37,15 +38,6 @@ pub const MAGIC: [u8; 4] = *b"CHRK";
 pub const HEADER_BYTES: usize = 64;
 /// Size of the header area that is reserved for the caller.
 pub const SMALL_BYTES: usize = 24;
-/// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
-/// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft
-/// combines several entries in one message only up to 1 MiB. Large frames are sent in pieces.
-pub const BODY_BYTES_MAX: usize = 102 << 20;
-/// Maximum body size of a frame that is not split into pieces. This limit applies to every frame sent to a
-/// node that uses protocol version 1.
-pub const PIECE_BODY_BYTES_MAX: usize = 34 << 20;
-/// First protocol version that supports sending frames in pieces.
-pub const PIECES_FROM: u16 = 2;
 /// Maximum number of parts in a frame. Enough for 1 MiB of the smallest record batches (61 bytes plus one
 /// record each).
 pub const PARTS_MAX: usize = 16_384;

@@ -21,6 +21,10 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+pub use chronik_net_codec::peer_protocol::{
+    COMPACTION_FROM, DISK_SPACE_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM, VERSION_MAX,
+    VERSION_MIN, WRITE_CACHING_FROM,
+};
 use uuid::Uuid;
 use zerocopy::byteorder::little_endian::{I32, U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -28,23 +32,6 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 use super::frame::{CONTROL_BODY_BYTES_MAX, Frame, PIECES_FROM};
 use crate::rt::executor::SHARDS_MAX;
 
-/// Oldest inter-node protocol version that this build supports.
-pub const VERSION_MIN: u16 = 1;
-/// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
-/// ([`PIECES_FROM`]).
-pub const VERSION_MAX: u16 = WRITE_CACHING_FROM;
-/// First version whose nodes can read the logs of compacted topics.
-pub const COMPACTION_FROM: u16 = 3;
-/// First version whose nodes can read logs that contain transactions.
-pub const TRANSACTIONS_FROM: u16 = 4;
-/// First version whose nodes support users, ACLs and quotas.
-pub const SECURITY_FROM: u16 = 5;
-/// First version whose nodes support consumer, share and streams groups.
-pub const GROUPS_FROM: u16 = 6;
-/// First version whose nodes report low disk space to each other.
-pub const DISK_SPACE_FROM: u16 = 7;
-/// First version whose nodes support `write.caching` and report their write caches.
-pub const WRITE_CACHING_FROM: u16 = 8;
 /// Longest cluster id; Kafka's have 22 characters.
 pub const CLUSTER_ID_BYTES_MAX: usize = 32;
 /// Longest `host:port`: a host name has 253 characters at most.

@@ -73,11 +73,6 @@ fn readiness_is_noticed_promptly_alongside_a_slow_task() {
     });
 }
 
-/// Never completes.
-async fn busy_or_never<T>(_: &T) {
-    std::future::pending::<()>().await;
-}
-
 #[test]
 fn dropped_timer_is_removed() {
     on_a_loop(|| async {

@@ -316,13 +316,14 @@ pub fn store_max_timestamp(batch: &mut [u8], info: &BatchInfo) {
 }
 
 /// Clears the transactional flag of a batch whose transaction was committed.
-pub(crate) fn leave_transaction(batch: &mut [u8]) {
+pub fn leave_transaction(batch: &mut [u8]) {
     let header = header_mut(batch);
     header.attributes.set(header.attributes.get() & !TRANSACTIONAL_BIT);
     store_crc(batch);
 }
 
-pub(crate) fn store_crc(batch: &mut [u8]) {
+/// Computes the CRC of a batch and writes it into the header.
+pub fn store_crc(batch: &mut [u8]) {
     let crc = crc32c::crc32c(&batch[CRC_START..]);
     header_mut(batch).crc.set(crc);
 }

@@ -4,7 +4,7 @@
 use super::cold::frame_of;
 use super::golden::unhex;
 use super::*;
-use crate::codec::{Request, Response, TxnMarker, WriteTxnMarkersRequest, decode_request, encode_response};
+use crate::{Request, Response, TxnMarker, WriteTxnMarkersRequest, decode_request, encode_response};
 use messages::add_raft_voter_request::Listener;
 use messages::describe_log_dirs_request::DescribableLogDirTopic;
 use messages::describe_log_dirs_response::{

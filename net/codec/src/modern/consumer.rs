@@ -2,8 +2,8 @@
 //! protocols.
 
 use super::Name;
-use crate::codec::{Fault, Uuid};
 use crate::flexible;
+use crate::{Fault, Uuid};
 
 flexible! {
     /// Partitions of a topic, or tasks of a subtopology. In coordinator records, this also holds the epoch at

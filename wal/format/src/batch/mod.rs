@@ -32,7 +32,7 @@ pub use produce::{
     ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_open, stamp_log_append_time,
     store_max_timestamp, validate_closed, validate_produced,
 };
-pub(crate) use produce::{leave_transaction, store_crc};
+pub use produce::{leave_transaction, store_crc};
 
 use crate::compress::Compression;
 use crate::types::{KafkaOffset, LeaderEpoch};

@@ -1,8 +1,8 @@
 //! The messages of share groups: membership, fetching and acknowledging, start offsets.
 
 use super::{Assignment, Name, Partitions, TopicPartitions};
-use crate::codec::{Batches, ErrorCode, Fault, Uuid};
 use crate::flexible;
+use crate::{Batches, ErrorCode, Fault, Uuid};
 
 flexible! {
     /// ShareGroupHeartbeat.

@@ -36,6 +36,7 @@ mod metadata_response;
 pub mod modern;
 mod newer;
 mod offsets_by_id;
+pub mod peer_protocol;
 mod produce;
 mod request;
 mod response;

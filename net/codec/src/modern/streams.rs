@@ -1,8 +1,8 @@
 //! StreamsGroupHeartbeat and StreamsGroupDescribe.
 
 use super::{Name, Partitions};
-use crate::codec::{Fault, Unsent};
 use crate::flexible;
+use crate::{Fault, Unsent};
 
 /// Tasks, grouped by subtopology.
 pub type TaskIds = Vec<Partitions<Name>>;

@@ -62,19 +62,19 @@ macro_rules! flexible {
             $(pub $tagged: Option<$tagged_kind>,)*
         }
 
-        impl $(<$key: $crate::codec::Wire + Default>)? $crate::codec::Wire for $name $(<$key>)? {
-            fn read(reader: &mut $crate::codec::Reader<'_>, version: i16) -> Result<Self, $crate::codec::WireError> {
+        impl $(<$key: $crate::Wire + Default>)? $crate::Wire for $name $(<$key>)? {
+            fn read(reader: &mut $crate::Reader<'_>, version: i16) -> Result<Self, $crate::WireError> {
                 #[allow(unused_mut)]
                 let mut value = Self {
                     $($field: match version {
                         $(..$since => Default::default(),)?
-                        _ => $crate::codec::Wire::read(reader, version)?,
+                        _ => $crate::Wire::read(reader, version)?,
                     },)*
                     $($tagged: None,)*
                 };
                 reader.tagged_fields(|tag, _field| match tag {
                     $($tag => {
-                        value.$tagged = Some($crate::codec::Wire::read(_field, version)?);
+                        value.$tagged = Some($crate::Wire::read(_field, version)?);
                         Ok(true)
                     })*
                     _ => Ok(false),
@@ -82,14 +82,14 @@ macro_rules! flexible {
                 Ok(value)
             }
 
-            fn write(&self, writer: &mut $crate::codec::Writer, version: i16) {
+            fn write(&self, writer: &mut $crate::Writer, version: i16) {
                 $(match version {
                     $(..$since => {})?
-                    _ => $crate::codec::Wire::write(&self.$field, writer, version),
+                    _ => $crate::Wire::write(&self.$field, writer, version),
                 })*
                 writer.unsigned_varint(0 $(+ u32::from(self.$tagged.is_some()))*);
                 $(if let Some(value) = &self.$tagged {
-                    writer.tagged_field($tag, |field| $crate::codec::Wire::write(value, field, version));
+                    writer.tagged_field($tag, |field| $crate::Wire::write(value, field, version));
                 })*
             }
         }

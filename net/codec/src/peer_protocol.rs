@@ -1,0 +1,31 @@
+//! Versions and frame size limits of the protocol between nodes.
+//!
+//! They are here, below the network code, because the controller and the shards depend on them.
+
+/// Oldest inter-node protocol version that this build supports.
+pub const VERSION_MIN: u16 = 1;
+/// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
+/// ([`PIECES_FROM`]).
+pub const VERSION_MAX: u16 = WRITE_CACHING_FROM;
+/// First protocol version that supports sending frames in pieces.
+pub const PIECES_FROM: u16 = 2;
+/// First version whose nodes can read the logs of compacted topics.
+pub const COMPACTION_FROM: u16 = 3;
+/// First version whose nodes can read logs that contain transactions.
+pub const TRANSACTIONS_FROM: u16 = 4;
+/// First version whose nodes support users, ACLs and quotas.
+pub const SECURITY_FROM: u16 = 5;
+/// First version whose nodes support consumer, share and streams groups.
+pub const GROUPS_FROM: u16 = 6;
+/// First version whose nodes report low disk space to each other.
+pub const DISK_SPACE_FROM: u16 = 7;
+/// First version whose nodes support `write.caching` and report their write caches.
+pub const WRITE_CACHING_FROM: u16 = 8;
+
+/// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
+/// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft
+/// combines several entries in one message only up to 1 MiB. Large frames are sent in pieces.
+pub const BODY_BYTES_MAX: usize = 102 << 20;
+/// Maximum body size of a frame that is not split into pieces. This limit applies to every frame sent to a
+/// node that uses protocol version 1.
+pub const PIECE_BODY_BYTES_MAX: usize = 34 << 20;
