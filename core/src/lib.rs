@@ -59,14 +59,15 @@
 pub(crate) mod admin;
 pub mod cli;
 pub mod cluster_command;
-pub mod config;
 pub mod console;
-pub mod coordinator;
 pub(crate) mod handlers;
-pub mod metadata;
 pub(crate) mod metrics;
 pub mod node;
 pub(crate) mod runtime;
 pub mod security;
 pub mod security_command;
 pub mod shard;
+
+pub use chronik_core_config as config;
+pub use chronik_core_coordinator as coordinator;
+pub use chronik_core_metadata as metadata;

@@ -284,9 +284,9 @@ fn parse_hex(text: &str) -> Option<[u8; 16]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::RaftGroupId;
     use crate::disk::SimDisk;
     use crate::disk::sim::Survival;
+    use crate::types::RaftGroupId;
 
     const DATA: &str = "/srv/chronik";
 

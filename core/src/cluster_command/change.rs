@@ -9,8 +9,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
+use chronik_net::codec::tags;
 use chronik_text::terminal::printable;
-use chronik_wal::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -29,7 +29,6 @@ use super::layout::Layout;
 use super::plan::{self, Move};
 use super::view::{Partition, View};
 use super::{Failure, Outcome, error_name};
-use crate::metadata::tags;
 
 /// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
 const MOVES_AT_ONCE: usize = 50;
@@ -105,7 +104,7 @@ impl Change {
     /// Marks a node as draining, or clears the mark. Once a marked node has no replicas left, no new
     /// partitions are assigned to it.
     fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
-        let mark = tags::encode_drain_mark(NodeId(node), draining);
+        let mark = tags::encode_drain_mark(node, draining);
         let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(ANSWER_MS);
         self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark))
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chronik_net::codec::ApiKey;
+use chronik_net::codec::tags;
 use chronik_wal::identity::shard_of;
 use chronik_wal::types::RaftGroupId;
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
@@ -13,7 +14,6 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use super::access::Access;
 use super::client::Client;
 use super::view::{Partition, View};
-use crate::metadata::tags;
 
 /// The distribution of partitions over the shards of each node.
 #[derive(Clone, Debug, Default)]

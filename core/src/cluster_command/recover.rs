@@ -103,8 +103,9 @@ fn json(survey: &Survey) -> serde_json::Value {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use chronik_wal::types::NodeId;
+
+    use super::*;
 
     fn lost_two() -> Survey {
         Survey {

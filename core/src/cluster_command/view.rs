@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_net::codec::ApiKey;
+use chronik_net::codec::tags;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::{
@@ -18,7 +19,6 @@ use kafka_protocol::protocol::StrBytes;
 use super::Failure;
 use super::client::Client;
 use crate::metadata::names::CLUSTER_METADATA;
-use crate::metadata::tags;
 
 /// The message for a user who may not describe the cluster.
 pub(super) const DENIED: &str = "CLUSTER_AUTHORIZATION_FAILED: no ACL allows this user to describe the \

@@ -17,11 +17,11 @@ use chronik_net::codec::messages::{
     AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
     TopicName,
 };
+use chronik_net::codec::tags;
 use chronik_net::codec::{ErrorCode, Response, StrBytes};
 
 use super::service::HandlerContext;
 use crate::metadata::snapshot::Snapshot;
-use crate::metadata::tags;
 use crate::shard::message::{Reply, Request as Question};
 
 /// First version that reports total and usable disk space.

@@ -338,7 +338,7 @@ fn describe_cluster_lists_brokers_of_the_listener() {
     let fenced: Vec<bool> = ask(&world, true).brokers.iter().map(|broker| broker.is_fenced).collect();
     assert_eq!(fenced, [false, false, true]);
     let is_marked = |broker: &DescribeClusterBroker| {
-        broker.unknown_tagged_fields.contains_key(&crate::metadata::tags::DRAINING)
+        broker.unknown_tagged_fields.contains_key(&chronik_net::codec::tags::DRAINING)
     };
     assert!(!ask(&world, true).brokers.iter().any(is_marked));
     world.apply(&Command::MarkDraining { node: NodeId(2), draining: true });

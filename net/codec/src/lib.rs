@@ -43,6 +43,7 @@ mod response;
 mod shape;
 mod shapes;
 mod shared;
+pub mod tags;
 mod txn_markers;
 mod wire;
 mod writer;
@@ -85,3 +86,6 @@ pub use kafka_protocol::messages;
 pub use kafka_protocol::protocol::StrBytes;
 /// A topic id or directory id.
 pub use uuid::Uuid;
+
+/// The metadata log's own directory; never a topic.
+pub const CLUSTER_METADATA: &str = "__cluster_metadata";

@@ -4,4 +4,5 @@
 
 pub mod file;
 pub mod path;
+pub mod suggest;
 pub mod terminal;

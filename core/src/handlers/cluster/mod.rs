@@ -2,6 +2,7 @@
 //! snapshot.
 
 use bytes::Bytes;
+use chronik_net::codec::tags;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::list_partition_reassignments_response::{
@@ -16,7 +17,6 @@ use kafka_protocol::protocol::StrBytes;
 use super::{OPERATIONS_NOT_ASKED, cluster_operations};
 use crate::metadata::command::Replica;
 use crate::metadata::snapshot::{Snapshot, TopicView};
-use crate::metadata::tags;
 use crate::security::access::Access;
 
 /// Endpoint type of brokers (KIP-919). Type 2 is for controllers.

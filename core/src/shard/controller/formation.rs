@@ -4,13 +4,13 @@
 //! Shard 0 only. A restart during this procedure is harmless: either Raft group 0 is already durable and the
 //! procedure is complete, or nothing has changed.
 
-use super::ControllerHost;
 use bytes::Bytes;
 use chronik_raft::driver::NewGroup;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 use uuid::Uuid;
 
+use super::ControllerHost;
 use super::PlanAsker;
 use crate::metadata::bootstrap::{ASK_EVERY_MS, Bootstrap, Decision, Hello, Standing};
 use crate::metadata::command::MetadataReplica;

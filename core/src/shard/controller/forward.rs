@@ -11,16 +11,16 @@
 //! 21). Shard 0 only. Invariants: a node never sends to itself; the number of pending requests is bounded;
 //! each ends by its deadline.
 
-use super::ControllerHost;
-use chronik_net::peer::handshake::{GROUPS_FROM, SECURITY_FROM};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use chronik_net::peer::handshake::{GROUPS_FROM, SECURITY_FROM};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
+use super::ControllerHost;
 use crate::metadata::command::RequestId;
 use crate::metadata::controller::acls::NOT_YET;
 use crate::metadata::forward::{Answer, Ask, decode_answer, encode_answer, encode_ask};

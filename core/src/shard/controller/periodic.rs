@@ -1,12 +1,12 @@
 //! Background tasks of shard 0: this node's cluster membership, retries of pending requests and, on the
 //! active controller, membership changes of the metadata quorum.
 
-use super::ControllerHost;
 use chronik_net::peer::handshake::{GROUPS_FROM, VERSION_MAX};
 use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
 use chronik_wal::types::{PeerId, RaftGroupId};
 
+use super::ControllerHost;
 use super::ControllerReply;
 use super::proposals::PlanAsker;
 use super::state::propose_metadata_image;

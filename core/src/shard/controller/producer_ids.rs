@@ -1,9 +1,9 @@
 //! Assigns producer ids one by one from this node's block. The active controller allocates new blocks through
 //! the metadata log.
 
-use super::ControllerHost;
 use chronik_net::codec::ErrorCode;
 
+use super::ControllerHost;
 use super::ControllerRequest;
 use crate::metadata::producer_ids::Take;
 use crate::shard::context::ShardContext;

@@ -4,7 +4,6 @@
 //! depends on the earlier ones. When this node loses leadership, it drops the unapplied plans, and their
 //! requests are retried with the next leader.
 
-use super::ControllerHost;
 use chronik_raft::driver::Proposal;
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
@@ -15,6 +14,7 @@ use chronik_wal::types::{NodeId, RaftGroupId, TurnNumber};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
+use super::ControllerHost;
 use super::ControllerReply;
 use crate::metadata::command::{self, Command};
 use crate::metadata::controller::{Plan, is_ready};

@@ -1,6 +1,5 @@
 //! DescribeQuorum versions 0 to 2, served on shard 0 of the active controller. Read-only.
 
-use super::ControllerHost;
 use chronik_net::codec::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use chronik_raft::driver::MemberProgress;
 use chronik_raft::leadership::Leadership;
@@ -13,6 +12,7 @@ use kafka_protocol::messages::{BrokerId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
+use super::ControllerHost;
 use crate::metadata::names::CLUSTER_METADATA;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::MetadataReplicas;

@@ -3,9 +3,9 @@
 //!
 //! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
 
-use super::ControllerHost;
 use chronik_wal::types::{NodeId, RaftGroupId};
 
+use super::ControllerHost;
 use super::forward::Asker;
 use crate::shard::context::ShardContext;
 use crate::shard::controller::{ControllerReply, ControllerRequest};

@@ -11,17 +11,12 @@
 //! A client request that refers to an unknown topic waits in the same way, because the client may have just
 //! created the topic through another node.
 
-use std::sync::Arc;
-
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{RaftGroupId, ShardId};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use super::{Asker, Coordinator, Coordinators, Phase};
-use crate::coordinator::modern::Settings;
-use crate::coordinator::{KnownTopic, Name, Topics};
-use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::shard::context::ShardContext;
 
 /// Time without a response after which the request to the active controller is repeated.
@@ -37,28 +32,6 @@ pub struct MetadataWait {
     pub group: RaftGroupId,
     /// Distinguishes this wait from earlier ones.
     pub number: u64,
-}
-
-impl Topics for Snapshot {
-    fn names(&self) -> Vec<&Name> {
-        self.topics.iter().map(|(name, _)| name).collect()
-    }
-
-    fn settings(&self, group: &str) -> Arc<Settings> {
-        self.groups.settings(group).clone()
-    }
-
-    fn topic(&self, name: &str) -> Option<KnownTopic> {
-        self.topics.get(name).map(|view| known_topic(view))
-    }
-
-    fn topic_by_id(&self, id: &Uuid) -> Option<KnownTopic> {
-        Snapshot::topic_by_id(self, id).map(|view| known_topic(view))
-    }
-}
-
-fn known_topic(view: &TopicView) -> KnownTopic {
-    KnownTopic { name: view.name.clone(), id: view.id, partition_count: view.partitions.len() }
 }
 
 impl<C: Coordinator> Coordinators<C> {

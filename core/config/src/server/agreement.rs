@@ -1,0 +1,91 @@
+//! Checks that a node's own addresses and its peer list are consistent. Pure.
+//!
+//! Without these checks, a mistake in one node's peer list would be detected only when the nodes connect.
+//! Every inconsistency that is visible within one node file is rejected here.
+
+use super::settings::Settings;
+use super::{DEFAULT_LISTENER, Listener, Peer, ServerConfig, ServerConfigError};
+use crate::endpoint::Endpoint;
+
+impl Settings {
+    /// Rejects addresses that contradict each other.
+    pub(super) fn check_agreement(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
+        self.check_peer_addresses(config)?;
+        if let Some(own) = config.peers.get(&config.node_id) {
+            let node = config.node_id;
+            // If the node has secured listeners, its peer entry may refer to one of them. That case was
+            // already checked when the listeners were built.
+            if config.security.listeners.is_empty() && config.listeners.contains_key(DEFAULT_LISTENER) {
+                self.check_own("advertise.kafka", &own.kafka, &format!("peers.{node}.kafka"))?;
+            }
+            self.check_own("advertise.raft", &own.raft, &format!("peers.{node}.raft"))?;
+        }
+        self.check_binds(config)
+    }
+
+    /// Checks that every peer address is connectable and unique.
+    fn check_peer_addresses(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
+        let mut seen: Vec<(String, &Endpoint)> = Vec::new();
+        for (node, Peer { kafka, raft }) in &config.peers {
+            for (what, endpoint) in [("kafka", kafka), ("raft", raft)] {
+                let key = format!("peers.{node}.{what}");
+                let Endpoint { host, port } = endpoint;
+                if *port == 0 || is_wildcard(host) {
+                    let problem = format!(
+                        "the {what} address of peer {node} is {host}:{port}, which cannot be connected to; \
+                         specify a concrete host and port"
+                    );
+                    return Err(self.error(&key, problem));
+                }
+                if let Some((other, _)) = seen.iter().find(|(_, other)| *other == endpoint) {
+                    let problem =
+                        format!("the {what} address of peer {node} is {host}:{port}, which is also {other}");
+                    return Err(self.error(&key, problem));
+                }
+                seen.push((format!("the {what} address of peer {node}"), endpoint));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that this node's advertised address matches its entry in the peer list.
+    fn check_own(&self, key: &str, listed: &Endpoint, listed_key: &str) -> Result<(), ServerConfigError> {
+        match self.endpoint(key)? {
+            Some(own) if own != *listed => {
+                let problem = format!(
+                    "{key} = {}:{} contradicts {listed_key} = {}:{}, which the other nodes use; set both to \
+                     the same address",
+                    own.host, own.port, listed.host, listed.port
+                );
+                Err(self.error(key, problem))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that `bind.raft` does not share its port with another listener of this node.
+    fn check_binds(&self, config: &ServerConfig) -> Result<(), ServerConfigError> {
+        let mut taken: Vec<(&str, &Endpoint)> = vec![("bind.admin", &config.admin)];
+        taken.extend(config.listeners.values().map(|Listener { bind, .. }| ("a Kafka listener", bind)));
+        let Some(raft) = &config.raft else { return Ok(()) };
+        let same = |other: &Endpoint| {
+            let hosts = [&other.host, &raft.bind.host];
+            let meet = hosts[0] == hosts[1] || hosts.into_iter().any(|host| is_wildcard(host));
+            raft.bind.port != 0 && other.port == raft.bind.port && meet
+        };
+        match taken.into_iter().find(|(_, other)| same(other)) {
+            Some((name, _)) => {
+                let port = raft.bind.port;
+                let problem =
+                    format!("bind.raft uses port {port}, which {name} also uses: choose a different port");
+                Err(self.error("bind.raft", problem))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// Whether `host` is a wildcard address, which stands for all interfaces.
+pub(super) fn is_wildcard(host: &str) -> bool {
+    matches!(host, "0.0.0.0" | "::")
+}

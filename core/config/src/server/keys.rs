@@ -1,0 +1,72 @@
+//! Rejects unknown keys. An unknown key is probably a typo, and the node would otherwise start without the
+//! intended setting.
+
+use super::ServerConfigError;
+use super::settings::{Settings, refuse};
+use crate::cli::SETTINGS;
+use crate::suggest::nearest;
+
+/// The valid keys of `[listeners.NAME]`.
+const OF_LISTENERS: [&str; 11] = [
+    "bind",
+    "advertise",
+    "security_protocol",
+    "sasl_mechanisms",
+    "allow_plain_without_tls",
+    "ssl_client_auth",
+    "ssl_principal_mapping_rules",
+    "certificate",
+    "key",
+    "trusted",
+    "revoked",
+];
+
+impl Settings {
+    /// Rejects unknown keys, suggesting the most similar known key.
+    pub(super) fn check_keys(&self) -> Result<(), ServerConfigError> {
+        for (key, (value, origin)) in &self.values {
+            let is_known = match key.split('.').collect::<Vec<_>>()[..] {
+                ["kafka", ..] => true,
+                ["listeners", _, of_listener] => OF_LISTENERS.contains(&of_listener),
+                ["peers", _, "kafka" | "raft"] => true,
+                // This key records that the `[authorization]` table exists. The table enables ACLs even when
+                // it is empty.
+                ["authorization"] if value.is_empty() => true,
+                ["authorization"] => {
+                    let problem = "authorization is a table: write [authorization] on a line of its own";
+                    return refuse(origin.clone(), problem.to_owned());
+                }
+                _ => SETTINGS.iter().any(|setting| setting.key == key),
+            };
+            if !is_known {
+                return refuse(origin.clone(), format!("unknown key {key}{}", hint(key)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a hint with the most similar key, or else with all valid keys of the table.
+fn hint(key: &str) -> String {
+    let listener = key.strip_prefix("listeners.").and_then(|rest| rest.split_once('.'));
+    let (table, word) = match listener {
+        Some((name, word)) => (format!("listeners.{name}"), word),
+        None => key.split_once('.').map_or((String::new(), key), |(table, word)| (table.to_owned(), word)),
+    };
+    let of_table: Vec<&str> = match listener {
+        Some(_) => OF_LISTENERS.to_vec(),
+        None => SETTINGS
+            .iter()
+            .filter_map(|setting| setting.key.strip_prefix(&table)?.strip_prefix('.'))
+            .collect(),
+    };
+    if !of_table.is_empty() {
+        return match nearest(word, of_table.iter().copied()) {
+            Some(meant) => format!("; did you mean {table}.{meant}?"),
+            None => format!("; valid keys of [{table}] are {}", of_table.join(", ")),
+        };
+    }
+    let others = ["kafka", "listeners.NAME.bind", "listeners.NAME.advertise", "peers", "authorization"];
+    let known = SETTINGS.iter().map(|setting| setting.key).chain(others);
+    nearest(key, known).map(|meant| format!("; did you mean {meant}?")).unwrap_or_default()
+}

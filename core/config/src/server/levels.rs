@@ -1,0 +1,119 @@
+//! Validates log levels in the format of `--log`: `info`, `info,chronik_core=debug`. An unknown word is
+//! rejected with a suggestion. Without this check, the `tracing` filter would treat the word as a module name
+//! and silence all other modules.
+
+use crate::suggest::nearest;
+
+const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+/// The crates that log, and the audit log's target.
+const CRATES: [&str; 13] = [
+    "audit",
+    "chronik_core",
+    "chronik_net",
+    "chronik_raft",
+    "chronik_security",
+    "chronik_server",
+    "chronik_text",
+    "chronik_wal",
+    "glommio",
+    "raft",
+    "rustls",
+    "ureq",
+    "ureq_proto",
+];
+
+/// Validates log levels. The error describes the problem and the fix.
+pub(super) fn check(levels: &str) -> Result<(), String> {
+    // Brackets select spans and fields, which only the filter itself can parse.
+    if levels.contains('[') {
+        return Ok(());
+    }
+    for part in levels.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        match part.rsplit_once('=') {
+            Some((module, level)) => {
+                check_module(module)?;
+                if !is_level(level) {
+                    return Err(unknown("level", level, &LEVELS));
+                }
+            }
+            None if is_level(part) => {}
+            None => match CRATES.contains(&part.split("::").next().unwrap_or(part)) {
+                true => {}
+                false => return Err(unknown("level", part, &[&LEVELS[..], &CRATES[..]].concat())),
+            },
+        }
+    }
+    Ok(())
+}
+
+/// Validates a module name. Modules of third-party crates are always accepted, since naming one is harmless.
+fn check_module(module: &str) -> Result<(), String> {
+    let name = module.split("::").next().unwrap_or(module);
+    let is_ours = name.starts_with("chronik");
+    if is_ours && !CRATES.contains(&name) { Err(unknown("module", name, &CRATES)) } else { Ok(()) }
+}
+
+fn is_level(text: &str) -> bool {
+    let is_name = LEVELS.iter().any(|level| level.eq_ignore_ascii_case(text));
+    is_name || matches!(text.as_bytes(), [b'0'..=b'5'])
+}
+
+fn unknown(what: &str, word: &str, known: &[&str]) -> String {
+    let hint = match nearest(word, known.iter().copied()) {
+        Some(meant) => format!("did you mean {meant}?"),
+        None => format!("valid values are {}", known.join(", ")),
+    };
+    format!("there is no {what} '{word}'; {hint}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_valid_levels_and_suggests_fixes_for_invalid_ones() {
+        for right in [
+            "info",
+            "INFO",
+            "",
+            "off",
+            "3",
+            "info,chronik_core=debug",
+            "warn, chronik_net::peer=trace",
+            "chronik_core",
+            "info,chronik_security=debug,audit=off",
+            "chronik_security::tls,rustls,ureq,audit",
+            "chronik_raft::raft_rs",
+            "info,somebody=off",
+            "info,[request{api=1}]=debug",
+        ] {
+            assert_eq!(check(right), Ok(()), "{right}");
+        }
+        for (wrong, said) in [
+            ("inof", "there is no level 'inof'; did you mean info?"),
+            ("warning", "there is no level 'warning'; did you mean warn?"),
+            (
+                "info,chronik_core=verbose",
+                "there is no level 'verbose'; valid values are off, error, warn, info, debug, trace",
+            ),
+            ("chronik_cor=debug", "there is no module 'chronik_cor'; did you mean chronik_core?"),
+            ("chronik=debug", "there is no module 'chronik'; valid values are"),
+            ("chronik-core", "there is no level 'chronik-core'; did you mean chronik_core?"),
+        ] {
+            let error = check(wrong).unwrap_err();
+            assert!(error.starts_with(said), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn every_crate_of_ours_that_logs_can_be_named() {
+        let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock")).unwrap();
+        let logging = lock.split("\nname = \"").filter(|package| package.contains("\n \"tracing\","));
+        let names = logging.filter_map(|package| package.split('"').next());
+        let ours: Vec<&str> = names.filter(|name| name.starts_with("chronik-")).collect();
+        assert!(ours.contains(&"chronik-security"), "{ours:?}");
+        for name in ours.iter().map(|name| name.replace('-', "_")) {
+            assert_eq!(check(&format!("{name},{name}::module=debug")), Ok(()));
+        }
+    }
+}

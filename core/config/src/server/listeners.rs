@@ -1,0 +1,183 @@
+//! The Kafka listeners of a node: their bind addresses and advertised addresses. Pure.
+//!
+//! `[bind] kafka` creates a plaintext listener, by default on loopback. If a secured listener exists, the
+//! plaintext one is created only when configured explicitly, because it would otherwise be an unintended
+//! unauthenticated entry point.
+
+use std::collections::BTreeMap;
+
+use chronik_security::client::Protocol;
+use chronik_wal_format::types::NodeId;
+
+use super::agreement::is_wildcard;
+use super::settings::Settings;
+use super::{DEFAULT_LISTENER, Listener, Peer, ServerConfigError};
+use crate::endpoint::Endpoint;
+
+/// Default port of the plaintext listener.
+const USUAL_PORT: u16 = 9092;
+
+/// A listener as configured, before defaults are applied.
+struct Draft {
+    name: String,
+    bind_key: String,
+    advertise_key: String,
+    bind: Endpoint,
+    advertise: Option<Endpoint>,
+}
+
+impl Settings {
+    /// Returns the listeners by name. `own` is this node's entry in the peer list, and `protocols` has each
+    /// listener's security protocol.
+    pub(super) fn listeners(
+        &self,
+        own: Option<(NodeId, &Peer)>,
+        protocols: &BTreeMap<String, Protocol>,
+    ) -> Result<BTreeMap<String, Listener>, ServerConfigError> {
+        let is_secured = protocols.values().any(|protocol| *protocol != Protocol::Plaintext);
+        let mut drafts: Vec<Draft> = self.first_listener(is_secured)?.into_iter().collect();
+        for name in self.names_in("listeners") {
+            let draft = self.named_listener(name)?;
+            let (name, bind_key) = (&draft.name, &draft.bind_key);
+            if drafts.iter().any(|other| draft.bind.port != 0 && other.bind == draft.bind) {
+                let problem = format!("listener {name} binds the same address as another listener");
+                return Err(self.error(bind_key, problem));
+            }
+            if drafts.iter().any(|other| other.name == *name) {
+                let problem =
+                    format!("listener name {name} is already used by [bind] kafka: choose another name");
+                return Err(self.error(bind_key, problem));
+            }
+            drafts.push(draft);
+        }
+        if drafts.is_empty() {
+            let problem = "bind.kafka is empty and there is no other listener: specify an address";
+            return Err(self.error("bind.kafka", problem.to_owned()));
+        }
+        if let Some((node, own)) = own {
+            match drafts.iter_mut().find(|draft| !is_secured && draft.name == DEFAULT_LISTENER) {
+                // If all listeners are plaintext, the peer entry always refers to the default listener.
+                Some(first) => _ = first.advertise.get_or_insert(own.kafka.clone()),
+                None => self.find_listed(&mut drafts, node, &own.kafka)?,
+            }
+        }
+        let settled = drafts.into_iter().map(|draft| {
+            let Draft { name, bind_key, advertise_key, bind, advertise } = draft;
+            let listener = advertised(&bind_key, &advertise_key, bind, advertise);
+            let listener =
+                listener.map_err(|problem| self.error(self.set_of(&advertise_key, &bind_key), problem))?;
+            Ok((name, listener))
+        });
+        settled.collect()
+    }
+
+    /// Returns the plaintext listener of `[bind] kafka`, if there is one.
+    fn first_listener(&self, is_secured: bool) -> Result<Option<Draft>, ServerConfigError> {
+        let (bind_key, advertise_key) = ("bind.kafka", "advertise.kafka");
+        let bind = match self.text(bind_key) {
+            // An empty value disables the listener, overriding a value that a container image may have set.
+            Some("") => return Ok(None),
+            Some(_) => self.endpoint(bind_key)?,
+            None if is_secured => {
+                return match self.text(advertise_key) {
+                    None | Some("") => Ok(None),
+                    Some(_) => {
+                        let problem = "advertise.kafka applies to the plaintext listener of bind.kafka, which is not \
+                             created by default when secured listeners exist: set listeners.NAME.advertise \
+                             instead, or set bind.kafka";
+                        Err(self.error(advertise_key, problem.to_owned()))
+                    }
+                };
+            }
+            None => None,
+        };
+        let bind = bind.unwrap_or(Endpoint { host: "127.0.0.1".into(), port: USUAL_PORT });
+        Ok(Some(Draft {
+            name: DEFAULT_LISTENER.to_owned(),
+            bind_key: bind_key.to_owned(),
+            advertise_key: advertise_key.to_owned(),
+            bind,
+            advertise: self.endpoint(advertise_key)?,
+        }))
+    }
+
+    /// Returns the listener of a `[listeners.NAME]` table.
+    fn named_listener(&self, name: String) -> Result<Draft, ServerConfigError> {
+        let bind_key = format!("listeners.{name}.bind");
+        let advertise_key = format!("listeners.{name}.advertise");
+        let well_formed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+        if name.is_empty() || !name.bytes().all(well_formed) {
+            let problem = format!("listener name '{name}': use letters, digits, '_' and '-'");
+            return Err(self.error(&bind_key, problem));
+        }
+        let Some(bind) = self.endpoint(&bind_key)? else {
+            let set = self.values.keys().find(|key| key.starts_with(&format!("listeners.{name}.")));
+            let problem = format!("listener {name} has no bind address: add {bind_key}");
+            return Err(self.error(set.unwrap_or(&bind_key), problem));
+        };
+        let advertise = self.endpoint(&advertise_key)?;
+        Ok(Draft { name, bind_key, advertise_key, bind, advertise })
+    }
+
+    /// Finds the listener that this node's entry in the peer list refers to. If that listener has no
+    /// advertised address, the entry's address becomes its advertised address.
+    fn find_listed(
+        &self,
+        drafts: &mut [Draft],
+        node: NodeId,
+        listed: &Endpoint,
+    ) -> Result<(), ServerConfigError> {
+        if drafts.iter().any(|draft| draft.advertise.as_ref().unwrap_or(&draft.bind) == listed) {
+            return Ok(());
+        }
+        let is_alone = drafts.len() == 1;
+        let mut silent: Vec<&mut Draft> =
+            drafts.iter_mut().filter(|draft| draft.advertise.is_none()).collect();
+        // The advertised port usually equals the bound port. If no listener has that port, the entry can
+        // refer only to the node's sole listener or to the default listener.
+        let meant = silent
+            .iter()
+            .position(|draft| draft.bind.port == listed.port)
+            .or_else(|| silent.iter().position(|draft| is_alone || draft.name == DEFAULT_LISTENER));
+        if let Some(meant) = meant {
+            silent[meant].advertise = Some(listed.clone());
+            return Ok(());
+        }
+        let known: Vec<String> = drafts
+            .iter()
+            .map(|Draft { name, bind, advertise, .. }| {
+                let Endpoint { host, port } = advertise.as_ref().unwrap_or(bind);
+                format!("{name} at {host}:{port}")
+            })
+            .collect();
+        let (key, Endpoint { host, port }) = (format!("peers.{node}.kafka"), listed);
+        let problem = format!(
+            "{key} = {host}:{port} matches none of this node's listeners ({}): use the address of one of \
+             them",
+            known.join(", ")
+        );
+        Err(self.error(&key, problem))
+    }
+}
+
+/// Builds a listener. The advertised address defaults to the bind address, unless that is a wildcard address.
+pub(super) fn advertised(
+    bind_key: &str,
+    advertise_key: &str,
+    bind: Endpoint,
+    advertise: Option<Endpoint>,
+) -> Result<Listener, String> {
+    let everywhere = |endpoint: &Endpoint| is_wildcard(&endpoint.host);
+    match advertise {
+        Some(advertise) if everywhere(&advertise) => Err(format!(
+            "{advertise_key} = {}: a wildcard address cannot be connected to; specify a host",
+            advertise.host
+        )),
+        Some(advertise) => Ok(Listener { bind, advertise }),
+        None if everywhere(&bind) => Err(format!(
+            "{bind_key} listens on all interfaces, so an advertised address is required: set \
+             {advertise_key} = HOST:PORT"
+        )),
+        None => Ok(Listener { advertise: bind.clone(), bind }),
+    }
+}

@@ -1,0 +1,168 @@
+//! Node-wide security settings: peer connections, the admin endpoint, ACLs and initial users.
+
+use std::collections::BTreeMap;
+
+use chronik_security::acl::AuthorizerRules;
+use chronik_security::client::Protocol;
+use chronik_security::sasl::Mechanism;
+use chronik_security::tls::{ClientAuth, TlsSettings};
+
+use super::files::{Level, Named};
+use super::kafka::{OPEN_WITHOUT_ACL, SUPER_USERS};
+use super::words::{LINKS, SWITCH};
+use super::{AuthorizationConfig, LinksConfig, LinksMode, ListenerLimits, SecurityConfig};
+use crate::server::DEFAULT_LISTENER;
+use crate::server::ServerConfigError;
+use crate::server::settings::{Settings, shown};
+
+/// Prefix of every principal.
+const USER: &str = "User:";
+
+impl Settings {
+    /// Builds the node's security configuration, without the warnings. `protocols` has each listener's
+    /// security protocol.
+    pub(in crate::server) fn security(
+        &self,
+        protocols: &BTreeMap<String, Protocol>,
+    ) -> Result<SecurityConfig, ServerConfigError> {
+        let mut listeners = BTreeMap::new();
+        for (name, protocol) in protocols {
+            // Check plaintext listeners too: their settings may show that they were meant to be secured.
+            listeners.insert(name.clone(), self.listener_security(name, *protocol)?);
+        }
+        listeners.retain(|_, listener| listener.protocol != Protocol::Plaintext);
+        let takes_tokens = listeners.iter().find(|(_, of)| of.mechanisms.contains(&Mechanism::OauthBearer));
+        let bearer = takes_tokens.map(|(name, _)| self.bearer(name)).transpose()?;
+        let named = self.named_files(&[Level::of_node()])?;
+        Ok(SecurityConfig {
+            links: self.links(&named)?,
+            admin: self.admin_tls(&named)?,
+            authorization: self.authorization()?,
+            bearer,
+            first_users: self.path("users.first"),
+            token_secret: self.path("users.token_secret"),
+            sets_users_without_tls: self.word("users.set_without_tls", SWITCH)?.unwrap_or(false),
+            limits: protocols
+                .keys()
+                .map(String::as_str)
+                .chain([DEFAULT_LISTENER])
+                .filter_map(|name| self.limits(name))
+                .collect(),
+            trusted: named.trusted,
+            listeners,
+            warnings: Vec::new(),
+        })
+    }
+
+    /// Returns a listener's own connection limits. Non-numeric values are rejected when the `[kafka]` configs
+    /// are validated.
+    fn limits(&self, listener: &str) -> Option<(String, ListenerLimits)> {
+        let prefix = Level::of_listener(listener).kafka;
+        let number = |config: &str| self.text(&format!("{prefix}{config}"))?.trim().parse().ok();
+        let limits = ListenerLimits {
+            connections: number("max.connections"),
+            rate: number("max.connection.creation.rate"),
+        };
+        (limits != ListenerLimits::default()).then(|| (listener.to_owned(), limits))
+    }
+
+    fn links(&self, named: &Named) -> Result<LinksConfig, ServerConfigError> {
+        let mode = self.word("tls.links", LINKS)?.unwrap_or_default();
+        let files = named.files();
+        let missing = match (&files, &named.trusted) {
+            (None, _) => "a certificate: add tls.certificate and tls.key",
+            (_, None) => "the CA that signs the other nodes' certificates: add tls.trusted",
+            _ => "",
+        };
+        if mode != LinksMode::Plain && !missing.is_empty() {
+            let text = self.text("tls.links").unwrap_or_default();
+            return Err(self.error("tls.links", format!("tls.links = {text} needs {missing}")));
+        }
+        Ok(LinksConfig { mode, files, joining: self.list("tls.joining").unwrap_or_default() })
+    }
+
+    /// Returns the TLS settings of the admin endpoint. Client certificates are optional, and requested only
+    /// if a CA is trusted.
+    fn admin_tls(&self, named: &Named) -> Result<Option<TlsSettings>, ServerConfigError> {
+        if self.word("tls.admin", SWITCH)? != Some(true) {
+            return Ok(None);
+        }
+        let Some(files) = named.files() else {
+            let problem = "tls.admin = true needs a certificate: add tls.certificate and tls.key";
+            return Err(self.error("tls.admin", problem.to_owned()));
+        };
+        let client_auth = if files.trusted.is_some() { ClientAuth::Requested } else { ClientAuth::None };
+        Ok(Some(TlsSettings { files, client_auth, ..self.tls_choices(&[Level::of_node()])? }))
+    }
+
+    /// Returns the ACL settings. Any key of `[authorization]`, or the authorizer class, enables ACLs.
+    fn authorization(&self) -> Result<Option<AuthorizationConfig>, ServerConfigError> {
+        let class_key = "kafka.authorizer.class.name";
+        let (super_users, open) = (format!("kafka.{SUPER_USERS}"), format!("kafka.{OPEN_WITHOUT_ACL}"));
+        let is_of_table = |key: &&String| *key == "authorization" || key.starts_with("authorization.");
+        let is_wanted = self.values.keys().any(|key| is_of_table(&key));
+        match self.text(class_key).map(str::trim) {
+            Some("") if is_wanted => {
+                let problem = format!("{} is empty, which contradicts [authorization]", shown(class_key));
+                return Err(self.error(class_key, problem));
+            }
+            None | Some("") if !is_wanted => {
+                let without_effect = [&super_users, &open].into_iter().find(|key| self.text(key).is_some());
+                return match without_effect {
+                    None => Ok(None),
+                    Some(key) => {
+                        let problem = format!(
+                            "{} has no effect because ACLs are not enabled: add [authorization]",
+                            shown(key)
+                        );
+                        Err(self.error(key, problem))
+                    }
+                };
+            }
+            _ => {}
+        }
+        let switches = ["authorization.allow_everyone_if_no_acl_found".to_owned(), open];
+        let is_open = self.agreed(&switches, |key| self.word(key, SWITCH))?;
+        let names = ["authorization.super_users".to_owned(), super_users];
+        let super_users = self.agreed(&names, |key| self.super_users(key))?;
+        let rules = AuthorizerRules {
+            super_users: super_users.map_or_else(Vec::new, |(_, users)| users),
+            allow_everyone_if_no_acl_found: is_open.is_some_and(|(_, is_open)| is_open),
+        };
+        let enforce = self.word("authorization.enforce", SWITCH)?.unwrap_or(true);
+        Ok(Some(AuthorizationConfig { rules, enforce }))
+    }
+
+    /// Parses the super users. They are separated by semicolons, because certificate subjects contain commas.
+    fn super_users(&self, key: &str) -> Result<Option<Vec<String>>, ServerConfigError> {
+        let Some(text) = self.text(key) else { return Ok(None) };
+        let users = split_at_semicolons(text);
+        for user in &users {
+            let problem = match user.strip_prefix(USER) {
+                Some(name) if name.trim().is_empty() => "the name after User: is missing".to_owned(),
+                Some(name) if name.contains(",User:") => {
+                    "separate users with ';', because certificate subjects contain commas".to_owned()
+                }
+                Some(_) => continue,
+                None => {
+                    let name = user.split_once(':').map_or(user.as_str(), |(_, name)| name);
+                    format!("write {USER}{}", name.trim())
+                }
+            };
+            return Err(self.error(key, format!("{} = {user}: {problem}", shown(key))));
+        }
+        Ok(Some(users))
+    }
+}
+
+/// Splits at semicolons, trims the parts and drops empty ones. `\;` is a literal semicolon in a certificate
+/// subject.
+fn split_at_semicolons(text: &str) -> Vec<String> {
+    let mut is_escaped = false;
+    let parts = text.split(|c: char| {
+        let is_end = c == ';' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        is_end
+    });
+    parts.map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
+}

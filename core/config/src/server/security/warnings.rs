@@ -1,0 +1,143 @@
+//! Warnings about security settings that are valid but probably unintended. Logged at every start.
+
+use std::net::IpAddr;
+
+use chronik_security::client::Protocol;
+use chronik_security::sasl::Mechanism;
+use chronik_security::tls::ClientAuth;
+
+use super::{LinksMode, ListenerSecurity, SecurityConfig};
+use crate::endpoint::Endpoint;
+use crate::server::ServerConfig;
+
+/// Returns all warnings for this configuration, one line each.
+pub(in crate::server) fn warnings(config: &ServerConfig) -> Vec<String> {
+    let all = [
+        open_listeners(config),
+        misnamed(config),
+        open_tokens(config),
+        any_audience(config),
+        unasked(config),
+        links(config),
+        lists(config),
+        unused(config),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+/// Warns about non-loopback listeners that do not require authentication.
+fn open_listeners(config: &ServerConfig) -> Option<String> {
+    let knows_clients = |security: &ListenerSecurity| {
+        let asks = security.tls.as_ref().is_some_and(|tls| tls.client_auth == ClientAuth::Required);
+        security.protocol.has_sasl() || asks
+    };
+    let is_open = |name: &String, bind: &Endpoint| {
+        !is_loopback(&bind.host) && !config.security.listeners.get(name).is_some_and(knows_clients)
+    };
+    let open = config.listeners.iter().filter(|(name, listener)| is_open(name, &listener.bind));
+    let open: Vec<String> = open
+        .map(|(name, listener)| format!("{name} ({}:{})", listener.bind.host, listener.bind.port))
+        .collect();
+    let rights = match &config.security.authorization {
+        Some(authorization) if authorization.enforce => "have the permissions of User:ANONYMOUS",
+        _ => "have full access",
+    };
+    (!open.is_empty()).then(|| {
+        format!(
+            "unauthenticated clients {rights} on these listeners: {}; set a security_protocol with SASL, or \
+             restrict network access to them",
+            open.join(", ")
+        )
+    })
+}
+
+/// Warns about a plaintext listener named after a secure protocol. In Kafka, such a name would select the
+/// protocol.
+fn misnamed(config: &ServerConfig) -> Option<String> {
+    let is_misnamed = |name: &&String| {
+        let protocol = Protocol::from_name(name).unwrap_or_default();
+        protocol != Protocol::Plaintext && !config.security.listeners.contains_key(*name)
+    };
+    let name = config.listeners.keys().find(is_misnamed)?;
+    Some(format!(
+        "listener {name} uses PLAINTEXT, because its name does not select the protocol; set its \
+         security_protocol to {name}"
+    ))
+}
+
+fn open_tokens(config: &ServerConfig) -> Option<String> {
+    let is_open = |(_, security): &(&String, &ListenerSecurity)| {
+        !security.protocol.has_tls() && security.mechanisms.contains(&Mechanism::OauthBearer)
+    };
+    let (name, _) = config.security.listeners.iter().find(is_open)?;
+    Some(format!(
+        "listener {name} accepts bearer tokens without TLS, so an intercepted token can be reused; set its \
+         security_protocol to SASL_SSL"
+    ))
+}
+
+fn any_audience(config: &ServerConfig) -> Option<String> {
+    config.security.bearer.as_ref().filter(|bearer| bearer.audience.is_empty())?;
+    Some(
+        "oauth.audience is not set: tokens that the issuer created for any other service are accepted too"
+            .to_owned(),
+    )
+}
+
+/// Warns that `ssl.client.auth` does not apply to SASL_SSL listeners. Kafka behaves and warns the same way.
+fn unasked(config: &ServerConfig) -> Option<String> {
+    let is_asked = config.kafka.get("ssl.client.auth").is_some_and(|asked| asked != "none");
+    let is_spared = |security: &ListenerSecurity| {
+        let asks = security.tls.as_ref().is_none_or(|tls| tls.client_auth != ClientAuth::None);
+        security.protocol == Protocol::SaslSsl && !asks
+    };
+    let (name, _) = config.security.listeners.iter().find(|(_, security)| is_asked && is_spared(security))?;
+    Some(format!(
+        "ssl.client.auth does not apply to SASL clients: set ssl_client_auth of listener {name} to request \
+         certificates from them too"
+    ))
+}
+
+/// Warns about plaintext peer connections when ACLs are on. Requests between nodes are not checked against
+/// ACLs.
+fn links(config: &ServerConfig) -> Option<String> {
+    let SecurityConfig { authorization, links, .. } = &config.security;
+    let is_open = authorization.is_some() && config.raft.is_some() && links.mode != LinksMode::Require;
+    is_open.then(|| {
+        "the peer port accepts plaintext, so anyone who can reach it can bypass ACLs: set tls.links to \
+         require once all nodes use TLS"
+            .to_owned()
+    })
+}
+
+fn lists(config: &ServerConfig) -> Option<String> {
+    let authorization = config.security.authorization.as_ref()?;
+    if !authorization.enforce {
+        let said = "ACLs are not enforced, because authorization.enforce is false: denied operations are only \
+             logged";
+        return Some(said.to_owned());
+    }
+    authorization.rules.super_users.is_empty().then(|| {
+        "there are no super users: only users with ALTER permission on the cluster can change ACLs; set \
+         authorization.super_users"
+            .to_owned()
+    })
+}
+
+/// Warns about a certificate that nothing uses.
+fn unused(config: &ServerConfig) -> Option<String> {
+    let SecurityConfig { listeners, links, admin, .. } = &config.security;
+    let is_used = listeners.values().any(|listener| listener.protocol.has_tls())
+        || links.mode != LinksMode::Plain
+        || admin.is_some();
+    (links.files.is_some() && !is_used).then(|| {
+        "the certificate of [tls] is not used: no listener has a security_protocol with SSL, tls.links is \
+         plain, and tls.admin is false"
+            .to_owned()
+    })
+}
+
+fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
+}

@@ -1,0 +1,176 @@
+//! Rejects unknown `CHRONIK_*` variables. An unknown variable is probably a typo, and the node would
+//! otherwise start without the intended setting.
+
+use std::collections::BTreeMap;
+
+use super::{Origin, ServerConfigError};
+use crate::cli::{
+    COMMAND_CONFIG_VARIABLE, CONFIG_VARIABLE, KAFKA_CONFIG_VARIABLE, LISTENERS_VARIABLE, PEERS_VARIABLE,
+    SETTINGS,
+};
+use crate::suggest::nearest;
+
+/// Prefix of all variables.
+const PREFIX: &str = "CHRONIK_";
+/// Variables that the project's tests and tools use. They are accepted because a server started by a test or
+/// tool inherits them.
+const OF_TESTS: &[&str] = &[
+    "CHRONIK_CHAOS_SECONDS",
+    "CHRONIK_CHAOS_SEED",
+    "CHRONIK_CLIENTS_DIR",
+    "CHRONIK_CLIENT_DEBUG",
+    "CHRONIK_FIRST",
+    "CHRONIK_FUZZ_MS",
+    "CHRONIK_KEEP_FAILED",
+    "CHRONIK_LEADER_KILLS",
+    "CHRONIK_NODE_MODULES",
+    "CHRONIK_SEED",
+    "CHRONIK_SEEDS",
+    "CHRONIK_SERVER",
+    "CHRONIK_SKIP_CLIENTS",
+    "CHRONIK_SOAK_SECONDS",
+    "CHRONIK_SOAK_STRICT",
+    "CHRONIK_STRESS",
+    "CHRONIK_STRESS_TOPICS",
+    "CHRONIK_STRIDE",
+];
+/// Prefix of further test variables.
+const OF_TESTS_PREFIX: &str = "CHRONIK_TEST_";
+
+/// Rejects unknown variables, suggesting the most similar known variable.
+pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerConfigError> {
+    let lists =
+        [CONFIG_VARIABLE, COMMAND_CONFIG_VARIABLE, LISTENERS_VARIABLE, PEERS_VARIABLE, KAFKA_CONFIG_VARIABLE];
+    let known = || SETTINGS.iter().map(|setting| setting.variable).chain(lists);
+    for (name, value) in variables.range(PREFIX.to_owned()..) {
+        let Some(rest) = name.strip_prefix(PREFIX) else { break };
+        let is_of_tests = OF_TESTS.contains(&name.as_str()) || name.starts_with(OF_TESTS_PREFIX);
+        if is_of_tests || is_service_link(rest, value) || known().any(|variable| variable == name) {
+            continue;
+        }
+        // Compare without the common prefix, which would make all names look similar.
+        let candidates = || known().filter_map(|variable| variable.strip_prefix(PREFIX));
+        let longer = || candidates().filter(|known| rest.starts_with(known)).max_by_key(|known| known.len());
+        let hint = match nearest(rest, candidates()).or_else(longer) {
+            Some(meant) => format!("did you mean {PREFIX}{meant}?"),
+            None => "chronik-server start --help lists the settings".to_owned(),
+        };
+        let problem = format!("there is no such variable; {hint}");
+        return Err(ServerConfigError { origin: Origin::Unknown(name.clone()), problem });
+    }
+    Ok(())
+}
+
+/// Whether this is a service discovery variable. Kubernetes and Docker set these in every container for
+/// neighbouring services, including one named `chronik` or `chronik-…`: `CHRONIK_SERVICE_HOST`,
+/// `CHRONIK_PORT=tcp://…`, `CHRONIK_PORT_9092_TCP_ADDR`.
+fn is_service_link(rest: &str, value: &str) -> bool {
+    let has = |part: &str| rest.starts_with(part) || rest.contains(&format!("_{part}"));
+    let is_port = |part: &str| {
+        let after =
+            rest.split_once(part).map(|(_, after)| after.trim_start_matches(|c: char| c.is_ascii_digit()));
+        after
+            .is_some_and(|after| ["_TCP", "_UDP", "_SCTP"].iter().any(|protocol| after.starts_with(protocol)))
+    };
+    has("SERVICE_HOST")
+        || has("SERVICE_PORT")
+        || is_port("PORT_")
+        || (rest.ends_with("PORT") && value.contains("://"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
+    use super::*;
+
+    fn checked(name: &str, value: &str) -> Result<(), String> {
+        let variables = BTreeMap::from([
+            ("CHRONIK_LOG".to_owned(), "info".to_owned()),
+            (name.to_owned(), value.to_owned()),
+            ("PATH".to_owned(), "/bin".to_owned()),
+        ]);
+        check(&variables).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn misspelled_variable_gets_a_suggestion() {
+        for (wrong, meant) in [
+            ("CHRONIK_DATADIR", "did you mean CHRONIK_DATA_DIR?"),
+            ("CHRONIK_KAFKA_ADDR", "did you mean CHRONIK_KAFKA?"),
+            ("CHRONIK_PEER", "did you mean CHRONIK_PEERS?"),
+            ("CHRONIK_BANANAS", "start --help"),
+            ("CHRONIK_", "start --help"),
+        ] {
+            let error = checked(wrong, "x").unwrap_err();
+            assert!(error.starts_with(&format!("{wrong}: there is no such variable; ")), "{error}");
+            assert!(error.contains(meant), "{error}");
+        }
+        assert!(checked("CHRONIK_PORT", "9092").is_err());
+    }
+
+    #[test]
+    fn service_discovery_variables_are_ignored() {
+        for (name, value) in [
+            ("CHRONIK_SERVICE_HOST", "10.0.0.1"),
+            ("CHRONIK_SERVICE_PORT_KAFKA", "9092"),
+            ("CHRONIK_PORT", "tcp://10.0.0.1:9092"),
+            ("CHRONIK_PORT_9092_TCP", "tcp://10.0.0.1:9092"),
+            ("CHRONIK_PORT_9092_TCP_ADDR", "10.0.0.1"),
+            ("CHRONIK_0_SERVICE_HOST", "10.0.0.1"),
+            ("CHRONIK_ADMIN_PORT_9644_TCP_PORT", "9644"),
+        ] {
+            assert_eq!(checked(name, value), Ok(()), "{name}");
+        }
+    }
+
+    /// Every variable mentioned in the project's sources, scripts and deployments must be known, so that a
+    /// test that sets one can still start a server.
+    #[test]
+    fn every_variable_that_the_project_names_is_known() {
+        let mut named = BTreeSet::new();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
+        for part in [
+            "core/deploy",
+            "core/tests",
+            "bench",
+            "net",
+            "raft",
+            "wal",
+            "tests/src",
+            "tests/tests",
+            "tests/clients",
+        ] {
+            gather(&root.join(part), &mut named);
+        }
+        assert!(named.len() > 30, "{named:?}");
+        for name in named {
+            assert_eq!(checked(&name, "x"), Ok(()), "{name}");
+        }
+    }
+
+    fn gather(path: &Path, named: &mut BTreeSet<String>) {
+        if path.is_dir() {
+            for entry in std::fs::read_dir(path).unwrap() {
+                let entry = entry.unwrap();
+                let skipped = ["target", "node_modules"].iter().any(|name| entry.file_name() == *name);
+                if !skipped {
+                    gather(&entry.path(), named);
+                }
+            }
+            return;
+        }
+        let Ok(text) = std::fs::read_to_string(path) else { return };
+        for rest in text.split(PREFIX).skip(1) {
+            let end = rest.find(|c: char| !(c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_'));
+            let name = rest[..end.unwrap_or(rest.len())].trim_end_matches('_');
+            // Skip names that are incomplete: `CHRONIK_*` in a comment, and the test prefix, to which code
+            // appends a suffix.
+            let is_beginning = OF_TESTS_PREFIX.strip_prefix(PREFIX) == Some(&format!("{name}_"));
+            if !name.is_empty() && !is_beginning {
+                named.insert(format!("{PREFIX}{name}"));
+            }
+        }
+    }
+}

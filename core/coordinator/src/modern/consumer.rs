@@ -1,0 +1,184 @@
+//! ConsumerGroupHeartbeat: joining, heartbeating and leaving, for dynamic and static members.
+
+use chronik_net_codec::modern::{Assignment, ConsumerHeartbeat, HeartbeatAnswer};
+use chronik_net_codec::{ErrorCode, Fault};
+
+use super::group::ModernGroup;
+use super::member::{AWAY, Current, LEAVES, Member, Source, Units, listed, units};
+use super::{Kind, Sender, is_blank, patterns, require, require_small};
+use crate::{GroupCoordinator, Name};
+
+impl GroupCoordinator {
+    pub(super) fn consumer_heartbeat(
+        &mut self,
+        sender: &Sender<'_>,
+        beat: &ConsumerHeartbeat,
+    ) -> Result<HeartbeatAnswer, Fault> {
+        check(beat, sender.waiter.version)?;
+        self.check_choices(beat)?;
+        let id: Name = if beat.member_id.is_empty() {
+            self.draw_id().to_string().into()
+        } else {
+            beat.member_id.clone()
+        };
+        self.in_group(Kind::Consumer, &beat.group_id, beat.member_epoch == 0, |this, group| {
+            match beat.member_epoch {
+                ..0 => this.leave(group, &id, beat.instance_id.as_deref(), beat.member_epoch),
+                _ => this.consume(group, &id, sender, beat),
+            }
+        })
+    }
+
+    fn check_choices(&self, beat: &ConsumerHeartbeat) -> Result<(), Fault> {
+        if let Some(name) = &beat.assignor {
+            let known: Vec<&str> =
+                self.topics.settings(&beat.group_id).assignors.iter().map(|one| one.name()).collect();
+            if !known.contains(&&**name) {
+                let why = format!(
+                    "ServerAssignor {name} is not supported. Supported assignors: {}.",
+                    known.join(", ")
+                );
+                return Err(Fault::new(ErrorCode::UnsupportedAssignor, why));
+            }
+        }
+        let is_known = |text: &Name| {
+            self.modern.groups.get(&beat.group_id).is_some_and(|group| group.patterns.contains_key(text))
+        };
+        let new = beat.topic_regex.as_ref().filter(|text| !text.is_empty() && !is_known(text));
+        new.map_or(Ok(()), |text| patterns::compile(text).map(drop))
+    }
+
+    fn consume(
+        &mut self,
+        group: &mut ModernGroup,
+        id: &Name,
+        sender: &Sender<'_>,
+        beat: &ConsumerHeartbeat,
+    ) -> Result<HeartbeatAnswer, Fault> {
+        let owned: Option<Units> = beat.owned.as_ref().map(|list| units(list, Source::Topic).collect());
+        match &beat.instance_id {
+            Some(instance_id) if beat.member_epoch == 0 => self.succeed(group, instance_id, id, false)?,
+            Some(instance_id) => group.identify(id, Some(instance_id)).map(drop)?,
+            None => {}
+        }
+        group.admit(id, beat.member_epoch, owned.as_ref())?;
+        let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), beat.rebalance_timeout_ms);
+        profile.classic = None;
+        profile.instance_id = beat.instance_id.clone().or(profile.instance_id);
+        profile.assignor = beat.assignor.clone().or(profile.assignor);
+        profile.topic_regex =
+            beat.topic_regex.clone().or(profile.topic_regex).filter(|text| !text.is_empty());
+        if let Some(names) = &beat.topic_names {
+            profile.subscribe(names);
+        }
+        group.resubscribe(id, profile);
+        self.match_topics(group, id, sender.sight.as_deref());
+        let has_news = self.advance(group, id, owned.as_ref());
+        // A client sends all fields again when it may have missed a response.
+        let names_topics = beat.topic_names.is_some() || beat.topic_regex.is_some();
+        let is_full = beat.rebalance_timeout_ms != -1 && names_topics && owned.is_some();
+        Ok(self.heartbeat_answer(group, id, has_news || is_full, beat.member_epoch))
+    }
+
+    /// Replaces the member that holds an instance id with a new member, which inherits the old member's
+    /// current and target assignments. The old member must have left first. This is not required if either
+    /// member uses the classic protocol, in which a member cannot leave temporarily.
+    pub(super) fn succeed(
+        &mut self,
+        group: &mut ModernGroup,
+        instance_id: &str,
+        id: &Name,
+        is_classic: bool,
+    ) -> Result<(), Fault> {
+        let Some(holder) = group.holder_of(instance_id).filter(|holder| *holder != id).cloned() else {
+            return Ok(());
+        };
+        let former = &group.members[&holder];
+        if former.current.epoch != AWAY && former.profile.classic.is_none() && !is_classic {
+            let why = format!("Member {holder} has instance id {instance_id}, and has not left the group.");
+            return Err(Fault::new(ErrorCode::UnreleasedInstanceId, why));
+        }
+        self.expel(group, id);
+        if let Some(Member { profile, target, current, hidden, .. }) = group.remove(&holder) {
+            group.insert(
+                id,
+                Member { profile, target, current: kept(&current, 0), hidden, ..Member::default() },
+            );
+        }
+        Ok(())
+    }
+
+    /// Removes a member, or marks a static member as temporarily away.
+    pub(super) fn leave(
+        &mut self,
+        group: &mut ModernGroup,
+        id: &Name,
+        instance_id: Option<&str>,
+        epoch: i32,
+    ) -> Result<HeartbeatAnswer, Fault> {
+        let member = group.identify(id, instance_id)?;
+        if epoch == AWAY {
+            let current = kept(&member.current, AWAY);
+            group.set_current(id, current);
+            self.await_step(group, id, false);
+        } else {
+            self.expel(group, id);
+        }
+        Ok(HeartbeatAnswer { member_id: Some(id.clone()), member_epoch: epoch, ..HeartbeatAnswer::default() })
+    }
+
+    /// Builds a heartbeat response. The assignment is included only if the client may not have it yet.
+    pub(super) fn heartbeat_answer(
+        &self,
+        group: &ModernGroup,
+        id: &Name,
+        has_news: bool,
+        said_epoch: i32,
+    ) -> HeartbeatAnswer {
+        let current = &group.members[id].current;
+        let tells = has_news || said_epoch != current.epoch;
+        HeartbeatAnswer {
+            member_id: Some(id.clone()),
+            member_epoch: current.epoch,
+            heartbeat_interval_ms: self.heartbeat_interval_ms(group, id),
+            assignment: tells.then(|| Assignment { topics: listed(current.assigned.keys(), Source::topic) }),
+            ..HeartbeatAnswer::default()
+        }
+    }
+}
+
+/// Returns the assignment that is reserved for a static member's instance id while the member is away.
+/// Partitions pending revocation are released.
+fn kept(current: &Current, epoch: i32) -> Current {
+    Current {
+        epoch,
+        assigned: current.assigned.keys().map(|unit| (unit.clone(), 0)).collect(),
+        ..Current::default()
+    }
+}
+
+fn check(beat: &ConsumerHeartbeat, version: i16) -> Result<(), Fault> {
+    // In version 0 the coordinator generates the id of a new member.
+    let needs_id = version > 0 || beat.member_epoch != 0;
+    require(!(needs_id && is_blank(Some(&beat.member_id))), "MemberId can't be empty.")?;
+    require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
+    require(!is_blank(beat.instance_id.as_ref()), "InstanceId can't be empty.")?;
+    require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
+    require_small(beat.topic_names.as_ref())?;
+    match beat.member_epoch {
+        0 => {
+            require(
+                beat.rebalance_timeout_ms != -1,
+                "RebalanceTimeoutMs must be provided in first request.",
+            )?;
+            require(
+                beat.owned.as_ref().is_some_and(Vec::is_empty),
+                "TopicPartitions must be empty when (re-)joining.",
+            )?;
+            let subscribes = beat.topic_names.is_some() || beat.topic_regex.is_some();
+            require(subscribes, "A joining member must provide topic names or a regular expression.")
+        }
+        AWAY => require(beat.instance_id.is_some(), "InstanceId can't be null."),
+        epoch => require(epoch >= LEAVES, "MemberEpoch is invalid."),
+    }
+}

@@ -1,0 +1,157 @@
+//! Descriptions of modern groups for admin requests and the admin endpoint.
+
+use std::ops::Bound;
+
+use chronik_net_codec::modern::{
+    Assignment, ConsumerMember, DescribedGroup, DescribedStreamsGroup, DescribedSubtopology,
+    DescribedTopology, InternalTopic, ModernResponse, ShareMember, StreamsMember, TopicPartitions,
+};
+use chronik_net_codec::{Fault, OPERATIONS_NOT_ASKED};
+
+use super::ModernGroups;
+use super::group::ModernGroup;
+use super::member::{Member, Profile, Source, Unit, listed, tasks};
+use crate::report::{CommittedOffset, GroupReport};
+use crate::{Name, Topics};
+
+impl ModernGroups {
+    /// Returns reports, without offsets, on the groups whose ids sort after `after`.
+    pub(crate) fn reports(&self, after: Bound<&str>) -> impl Iterator<Item = GroupReport> {
+        self.groups.range::<str, _>((after, Bound::Unbounded)).map(|(id, group)| GroupReport {
+            id: id.clone(),
+            kind: group.kind.name(),
+            state: group.state(),
+            protocol_type: Some(group.kind.name().into()),
+            member_count: group.members.len(),
+            offsets: Vec::new(),
+            offsets_left_out: 0,
+        })
+    }
+
+    /// Returns a share group's position in each of its partitions, as last reported by the share
+    /// coordinators.
+    pub(crate) fn positions(&self, group: &str) -> impl Iterator<Item = CommittedOffset> {
+        let topics = self.groups.get(group).into_iter().flat_map(|group| group.shared.values());
+        topics.flat_map(|topic| {
+            topic.positions.iter().map(|(partition, offset)| CommittedOffset {
+                topic: topic.name.clone(),
+                partition: *partition,
+                offset: *offset,
+            })
+        })
+    }
+}
+
+impl ModernGroup {
+    pub fn describe_consumers(&self, topics: &dyn Topics) -> ModernResponse {
+        let group = self.described(|member_id, member, profile| ConsumerMember {
+            member_id,
+            instance_id: profile.instance_id,
+            rack_id: profile.rack_id,
+            member_epoch: member.current.epoch,
+            client_id: profile.client_id,
+            client_host: profile.client_host,
+            topic_names: profile.topic_names,
+            topic_regex: Some(profile.topic_regex.unwrap_or_default()),
+            assignment: named(member.current.assigned.keys(), topics),
+            target: named(&member.target, topics),
+            member_type: i8::from(profile.classic.is_none()),
+        });
+        ModernResponse::ConsumerGroupDescribe([group].into_iter().collect())
+    }
+
+    pub fn describe_sharers(&self, topics: &dyn Topics) -> ModernResponse {
+        let group = self.described(|member_id, member, profile| ShareMember {
+            member_id,
+            rack_id: profile.rack_id,
+            member_epoch: member.current.epoch,
+            client_id: profile.client_id,
+            client_host: profile.client_host,
+            topic_names: profile.topic_names,
+            assignment: named(member.current.assigned.keys(), topics),
+        });
+        ModernResponse::ShareGroupDescribe([group].into_iter().collect())
+    }
+
+    pub fn describe_streams(&self) -> ModernResponse {
+        let DescribedGroup {
+            fault,
+            group_id,
+            state,
+            group_epoch,
+            assignment_epoch,
+            members,
+            authorized_operations,
+            ..
+        } = self.described(|member_id, member, profile| StreamsMember {
+            member_id,
+            member_epoch: member.current.epoch,
+            rack_id: profile.rack_id,
+            client_id: profile.client_id,
+            client_host: profile.client_host,
+            topology_epoch: profile.topology_epoch,
+            process_id: profile.process_id,
+            endpoint: profile.endpoint,
+            client_tags: profile.client_tags,
+            assignment: tasks(member.current.assigned.keys()),
+            target: tasks(&member.target),
+            ..StreamsMember::default()
+        });
+        // Never null, because the Java admin client fails on a null topology.
+        let topology = Some(self.described_topology());
+        let group = DescribedStreamsGroup {
+            fault,
+            group_id,
+            state,
+            group_epoch,
+            assignment_epoch,
+            topology,
+            members,
+            authorized_operations,
+        };
+        ModernResponse::StreamsGroupDescribe([group].into_iter().collect())
+    }
+
+    fn described_topology(&self) -> DescribedTopology {
+        let counted = |topics: &[InternalTopic]| {
+            topics.iter().map(|topic| self.application.layout.counted(topic)).collect()
+        };
+        let parts = self.application.subtopologies().iter().map(|part| DescribedSubtopology {
+            id: part.id.clone(),
+            sources: part.sources.clone(),
+            repartition_sinks: part.repartition_sinks.clone(),
+            changelogs: counted(&part.changelogs),
+            repartition_sources: counted(&part.repartition_sources),
+        });
+        DescribedTopology { epoch: self.application.topology_epoch(), subtopologies: Some(parts.collect()) }
+    }
+
+    fn described<M>(&self, row: impl Fn(Name, &Member, Profile) -> M) -> DescribedGroup<M> {
+        DescribedGroup {
+            fault: Fault::default(),
+            group_id: self.id.clone(),
+            state: self.state().into(),
+            group_epoch: self.epoch,
+            assignment_epoch: self.target_epoch,
+            assignor: self.assignor().name().into(),
+            members: self
+                .members
+                .iter()
+                .map(|(id, member)| row(id.clone(), member, member.profile.clone()))
+                .collect(),
+            authorized_operations: OPERATIONS_NOT_ASKED,
+        }
+    }
+}
+
+/// Converts units to an assignment with topic names, omitting deleted topics.
+fn named<'a>(units: impl IntoIterator<Item = &'a Unit>, topics: &dyn Topics) -> Assignment<TopicPartitions> {
+    let rows = listed(units, Source::topic).into_iter().filter_map(|row| {
+        Some(TopicPartitions {
+            topic_id: row.of,
+            topic_name: topics.topic_by_id(&row.of)?.name,
+            partitions: row.partitions,
+        })
+    });
+    Assignment { topics: rows.collect() }
+}

@@ -1,0 +1,236 @@
+//! The state of one modern group. Members must be changed only through the group's methods, which maintain
+//! the indexes and track the records to write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_net_codec::ErrorCode;
+use uuid::Uuid;
+
+use super::errands::SharedTopic;
+use super::member::{Current, Member, Profile, Progress, Unit, Units};
+use super::patterns::Pattern;
+use super::records::Part;
+use super::streams::Application;
+use super::{Kind, Limits, Settings};
+use crate::Name;
+
+/// A group of any of the three kinds.
+#[derive(Default)]
+pub(super) struct ModernGroup {
+    pub id: Name,
+    pub kind: Kind,
+    pub settings: Arc<Settings>,
+    /// The group epoch, which identifies the latest state of members and topics.
+    pub epoch: i32,
+    /// Hash of the subscribed topics' metadata at the group epoch.
+    pub topics_hash: i64,
+    /// The group epoch for which the target assignment was computed, and the time of computation in Unix
+    /// milliseconds.
+    pub target_epoch: i32,
+    pub target_wall_ms: i64,
+    /// Earliest time for the next target assignment. Uses the monotonic clock, because the wall clock can go
+    /// backwards.
+    pub next_target_ms: u64,
+    /// Time until which members get a shorter heartbeat interval.
+    pub restless_until_ms: u64,
+    pub members: BTreeMap<Name, Member>,
+    /// The regular expressions that members subscribe with.
+    pub patterns: BTreeMap<Name, Pattern>,
+    /// Share groups only: the topics whose share-partition states exist or are being initialized.
+    pub shared: BTreeMap<Uuid, SharedTopic>,
+    /// Streams groups only: the application state.
+    pub application: Application,
+    /// The metadata version at which the group's topics were last checked; `None` forces a check.
+    pub topics_seen: Option<u64>,
+    /// The records changed by the current event.
+    pub changed: BTreeSet<Part>,
+    /// Whether the current event converted this group from a classic group.
+    pub replaces_classic: bool,
+    has_new_epoch: bool,
+    /// The owners of each unit (partition or task). Only standby tasks can have several owners.
+    owners: BTreeSet<(Unit, Name)>,
+    /// Instance id → member id.
+    instances: BTreeMap<Name, Name>,
+    /// Number of members that subscribe to each topic by name.
+    subscribers: BTreeMap<Name, usize>,
+    classic_count: usize,
+}
+
+impl ModernGroup {
+    /// Creates an empty group whose records are marked as changed.
+    pub fn new(id: Name, kind: Kind) -> Box<Self> {
+        let changed = [Part::Group, Part::TargetEpoch].into();
+        Box::new(Self { id, kind, epoch: 1, target_epoch: 1, changed, ..Self::default() })
+    }
+
+    pub fn limits(&self) -> Limits {
+        self.settings.of(self.kind)
+    }
+
+    /// Increments the group epoch, at most once per event, after a change that affects the target assignment.
+    pub fn raise_epoch(&mut self) {
+        if !std::mem::replace(&mut self.has_new_epoch, true) {
+            self.epoch = self.epoch.saturating_add(1);
+        }
+        self.changed.insert(Part::Group);
+    }
+
+    /// Finishes the current event and returns the records that it changed.
+    pub fn take_changed(&mut self) -> BTreeSet<Part> {
+        self.has_new_epoch = false;
+        let unused = self.patterns.iter().filter(|(_, pattern)| pattern.member_count == 0);
+        self.changed.extend(unused.map(|(text, _)| Part::Regex(text.clone())));
+        self.patterns.retain(|_, pattern| pattern.member_count > 0);
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Returns the group state, as Kafka names it.
+    pub fn state(&self) -> &'static str {
+        match self.kind {
+            _ if self.members.is_empty() => "Empty",
+            Kind::Share => "Stable",
+            Kind::Streams if !self.application.is_valid => "NotReady",
+            _ if self.epoch > self.target_epoch => "Assigning",
+            _ if self.members.values().all(|member| self.is_settled(member)) => "Stable",
+            _ => "Reconciling",
+        }
+    }
+
+    /// Whether a member is fully reconciled at the group epoch.
+    pub fn is_settled(&self, member: &Member) -> bool {
+        member.current.epoch == self.epoch && member.current.progress == Progress::Stable
+    }
+
+    pub fn insert(&mut self, id: &Name, member: Member) {
+        self.count_profile(id, &member.profile, true);
+        self.count_owned(id, &member.current, true);
+        self.members.insert(id.clone(), member);
+        self.changed.extend(Part::of_member(id));
+    }
+
+    pub fn remove(&mut self, id: &Name) -> Option<Member> {
+        let member = self.members.remove(id)?;
+        self.count_profile(id, &member.profile, false);
+        self.count_owned(id, &member.current, false);
+        self.changed.extend(Part::of_member(id));
+        Some(member)
+    }
+
+    /// Sets a member's profile. Returns whether it changed.
+    pub fn set_profile(&mut self, id: &Name, profile: Profile) -> bool {
+        let Some(member) = self.members.get_mut(id).filter(|member| member.profile != profile) else {
+            return false;
+        };
+        let before = std::mem::replace(&mut member.profile, profile.clone());
+        self.count_profile(id, &before, false);
+        self.count_profile(id, &profile, true);
+        self.changed.insert(Part::Member(id.clone()));
+        true
+    }
+
+    pub fn set_current(&mut self, id: &Name, current: Current) {
+        let Some(member) = self.members.get_mut(id).filter(|member| member.current != current) else {
+            return;
+        };
+        let before = std::mem::replace(&mut member.current, current.clone());
+        if !before.owned().eq(current.owned()) {
+            self.count_owned(id, &before, false);
+            self.count_owned(id, &current, true);
+        }
+        self.changed.insert(Part::Current(id.clone()));
+    }
+
+    pub fn set_target(&mut self, id: &Name, target: Units) {
+        if let Some(member) = self.members.get_mut(id).filter(|member| member.target != target) {
+            member.target = target;
+            self.changed.insert(Part::Target(id.clone()));
+        }
+    }
+
+    /// Returns the members that are assigned a unit or have yet to revoke it.
+    pub fn owners_of<'a>(&'a self, unit: &'a Unit) -> impl Iterator<Item = &'a Name> {
+        let from = self.owners.range((unit.clone(), Name::default())..);
+        from.take_while(move |(owned, _)| owned == unit).map(|(_, member)| member)
+    }
+
+    /// Returns the member that holds an instance id.
+    pub fn holder_of(&self, instance_id: &str) -> Option<&Name> {
+        self.instances.get(instance_id)
+    }
+
+    /// Looks up a member by id. If an instance id is given, the member must hold it.
+    pub fn identify(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
+        if let Some(instance_id) = instance_id
+            && **self.holder_of(instance_id).ok_or(ErrorCode::UnknownMemberId)? != *id
+        {
+            return Err(ErrorCode::FencedInstanceId);
+        }
+        self.members.get(id).ok_or(ErrorCode::UnknownMemberId)
+    }
+
+    /// Whether the group is non-empty and all members use the classic protocol.
+    pub fn is_all_classic(&self) -> bool {
+        self.classic_count > 0 && self.classic_count == self.members.len()
+    }
+
+    /// Returns the names of all topics that the target assignment depends on.
+    pub fn topic_names(&self) -> BTreeSet<&Name> {
+        let used = self.patterns.values().filter(|pattern| pattern.member_count > 0);
+        let matched = used.flat_map(|pattern| &pattern.topics);
+        let of_topology = self.application.topology.iter().flat_map(|topology| topology.topics());
+        self.subscribers.keys().chain(matched).chain(of_topology).collect()
+    }
+
+    /// Whether some member reads a topic.
+    pub fn reads(&self, topic: &str) -> bool {
+        let mut inputs = self.application.subtopologies().iter().flat_map(|part| part.inputs());
+        self.subscribers.contains_key(topic)
+            || self.patterns.values().any(|pattern| pattern.topics.contains(topic))
+            || (!self.members.is_empty() && inputs.any(|name| **name == *topic))
+    }
+
+    /// Returns the names of the topics that a member subscribes to, possibly with duplicates.
+    pub fn subscription<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a Name> {
+        let pattern = member.profile.topic_regex.as_ref().and_then(|text| self.patterns.get(text));
+        let matched = pattern.into_iter().flat_map(|pattern| pattern.topics.difference(&member.hidden));
+        member.profile.topic_names.iter().chain(matched)
+    }
+
+    fn count_owned(&mut self, id: &Name, current: &Current, comes: bool) {
+        if self.kind == Kind::Share {
+            return;
+        }
+        for entry in current.owned().map(|unit| (unit.clone(), id.clone())) {
+            match comes {
+                true => self.owners.insert(entry),
+                false => self.owners.remove(&entry),
+            };
+        }
+    }
+
+    fn count_profile(&mut self, id: &Name, profile: &Profile, comes: bool) {
+        let count = |number: &mut usize| {
+            *number = if comes { *number + 1 } else { *number - 1 };
+            *number
+        };
+        for name in &profile.topic_names {
+            if count(self.subscribers.entry(name.clone()).or_default()) == 0 {
+                self.subscribers.remove(name);
+            }
+        }
+        if let Some(text) = &profile.topic_regex {
+            count(&mut self.patterns.entry(text.clone()).or_default().member_count);
+        }
+        if profile.classic.is_some() {
+            count(&mut self.classic_count);
+        }
+        if let Some(instance_id) = &profile.instance_id {
+            match comes {
+                true => self.instances.insert(instance_id.clone(), id.clone()),
+                false => self.instances.remove(instance_id),
+            };
+        }
+        self.topics_seen = None;
+    }
+}

@@ -1,0 +1,151 @@
+//! A member of a modern group, and the units (partitions or tasks) that are assigned to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_net_codec::modern::{KeyValue, Partitions, Tasks, UserEndpoint};
+use uuid::Uuid;
+
+use super::records::Classic;
+use crate::Name;
+
+/// The epoch that a member sends to leave the group.
+pub(super) const LEAVES: i32 = -1;
+/// The epoch of a static member that has left temporarily. It keeps its partitions until its session expires.
+pub(super) const AWAY: i32 = -2;
+
+/// The topic or subtopology that a unit belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Topic(Uuid),
+    /// The active tasks of a subtopology.
+    Active(Name),
+    /// The standby tasks of a subtopology, which replicate the state of the active tasks.
+    Standby(Name),
+}
+
+/// The unit of assignment: a partition, or a task in one role (active or standby).
+pub(super) type Unit = (Source, i32);
+pub(super) type Units = BTreeSet<Unit>;
+/// Units, each with the epoch at which it was assigned to the member.
+pub(super) type Held = BTreeMap<Unit, i32>;
+
+/// The metadata that a member sends in its heartbeats. Each kind of group uses a subset of the fields.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Profile {
+    pub instance_id: Option<Name>,
+    pub rack_id: Option<Name>,
+    pub client_id: Name,
+    pub client_host: Name,
+    pub rebalance_timeout_ms: i32,
+    /// Sorted, without duplicates.
+    pub topic_names: Vec<Name>,
+    pub topic_regex: Option<Name>,
+    pub assignor: Option<Name>,
+    /// Set if the member uses the classic protocol.
+    pub classic: Option<Classic>,
+    pub topology_epoch: i32,
+    pub process_id: Name,
+    pub endpoint: Option<UserEndpoint>,
+    pub client_tags: Vec<KeyValue>,
+}
+
+/// A member's reconciliation state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The member has received its full assignment for its epoch.
+    #[default]
+    Stable,
+    /// The member has yet to revoke some units.
+    Unrevoked,
+    /// The member is waiting for units that another member still owns.
+    Unreleased,
+}
+
+/// A member's current assignment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Current {
+    pub epoch: i32,
+    pub previous_epoch: i32,
+    pub progress: Progress,
+    pub assigned: Held,
+    pub revoking: Held,
+}
+
+/// A member. Its profile, target assignment and current assignment are stored in one record each; the other
+/// fields are not persisted.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Member {
+    pub profile: Profile,
+    pub target: Units,
+    pub current: Current,
+    /// Topics that match the member's regular expression, but that the member is not authorized to describe.
+    pub hidden: BTreeSet<Name>,
+    /// Time at which the member is removed unless it sends a heartbeat.
+    pub session_ends_ms: u64,
+    /// Time at which the member is removed unless it completes the requested step: revoking units, or sending
+    /// JoinGroup or SyncGroup.
+    pub step_ends_ms: Option<u64>,
+    /// Time at which the member's timer fires. A heartbeat only extends the session; the timer is rescheduled
+    /// when it fires.
+    pub timer_ms: Option<u64>,
+}
+
+impl Current {
+    /// Returns the units that this member owns, which must not be assigned to any other member.
+    pub fn owned(&self) -> impl Iterator<Item = &Unit> {
+        self.assigned.keys().chain(self.revoking.keys())
+    }
+}
+
+impl Profile {
+    pub fn subscribe(&mut self, names: &[Name]) {
+        self.topic_names = names.to_vec();
+        self.topic_names.sort();
+        self.topic_names.dedup();
+    }
+}
+
+impl Source {
+    pub fn topic(&self) -> Option<&Uuid> {
+        if let Self::Topic(id) = self { Some(id) } else { None }
+    }
+
+    pub fn active(&self) -> Option<&Name> {
+        if let Self::Active(id) = self { Some(id) } else { None }
+    }
+
+    pub fn standby(&self) -> Option<&Name> {
+        if let Self::Standby(id) = self { Some(id) } else { None }
+    }
+}
+
+/// Converts a protocol partition list to units.
+pub(super) fn units<K: Clone>(list: &[Partitions<K>], source: fn(K) -> Source) -> impl Iterator<Item = Unit> {
+    list.iter()
+        .flat_map(move |row| row.partitions.iter().map(move |number| (source(row.of.clone()), *number)))
+}
+
+/// Converts the sorted units whose source matches `key` to a protocol partition list.
+pub(super) fn listed<'a, K: Clone + PartialEq>(
+    units: impl IntoIterator<Item = &'a Unit>,
+    key: fn(&Source) -> Option<&K>,
+) -> Vec<Partitions<K>> {
+    let mut list: Vec<Partitions<K>> = Vec::new();
+    for (source, number) in units {
+        let Some(of) = key(source) else { continue };
+        match list.last_mut().filter(|last| last.of == *of) {
+            Some(last) => last.partitions.push(*number),
+            None => list.push(Partitions { of: of.clone(), partitions: vec![*number], epochs: None }),
+        }
+    }
+    list
+}
+
+/// Converts sorted units to task lists.
+pub(super) fn tasks<'a>(units: impl IntoIterator<Item = &'a Unit> + Clone) -> Tasks {
+    Tasks {
+        active: listed(units.clone(), Source::active),
+        standby: listed(units, Source::standby),
+        warmup: Vec::new(),
+    }
+}

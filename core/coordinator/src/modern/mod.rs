@@ -1,0 +1,177 @@
+//! Modern groups, which use server-side assignment: consumer groups (KIP-848), share groups (KIP-932) and
+//! streams groups (KIP-1071). A [`GroupCoordinator`] hosts them alongside its classic groups, and a group id
+//! belongs to at most one group.
+//!
+//! All three kinds share one state machine. A change of members or topics increments the *group epoch*, and a
+//! *target assignment* is computed for that epoch. Each member moves towards its part of the target
+//! assignment, one step per heartbeat, and its member epoch then advances to the epoch of the target.
+//! Partitions and streams tasks are both called *units* in this module.
+//!
+//! # Files, in reading order
+//! 1. `settings`, `member`, `group`: the state. `reconcile`: one member's next step. `target`, `assignors/`:
+//!    the target assignment.
+//! 2. `membership`: heartbeat handling. `renewal`: the fast path for heartbeats in a stable group. `records`,
+//!    `log`: persistence.
+//! 3. `consumer`, `patterns`, `classic`, `migration`: consumer groups. `streams`, `topology`: streams groups.
+//!    `share`, `errands`: share groups.
+//! 4. `commits`, `describe`: offsets and admin requests.
+//!
+//! # Invariants
+//! - A partition or active task has at most one owner. It is reassigned only after its owner has confirmed
+//!   the revocation or has left the group. Members of share groups own nothing.
+//! - All changes from one event are written as one batch. The in-memory state is updated before that batch is
+//!   committed, so a response is sent only after all earlier changes are committed (core/docs/safety.md, rule
+//!   31).
+
+pub mod assignors;
+mod classic;
+mod commits;
+mod consumer;
+mod describe;
+mod errands;
+mod group;
+mod log;
+mod member;
+mod membership;
+mod migration;
+mod patterns;
+mod re2;
+mod reconcile;
+mod records;
+mod renewal;
+mod settings;
+mod share;
+mod streams;
+mod target;
+mod topology;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_net_codec::modern::{ModernRequest, ModernResponse};
+use chronik_net_codec::{ErrorCode, Fault, Wire};
+
+pub use self::renewal::Renewal;
+pub use self::settings::{Kind, Limits, Settings, ShareSettings, StartAt};
+
+use self::errands::Errands;
+use self::group::ModernGroup;
+use super::member::Waiter;
+use super::{AppendToken, GroupCoordinator, GroupResponse, Name};
+
+/// Determines which topics a client is authorized to see.
+pub trait TopicSight: std::fmt::Debug + Send + Sync {
+    /// Whether the client may describe this topic.
+    fn sees(&self, topic: &str) -> bool;
+}
+
+/// The modern groups of one coordinator.
+#[derive(Default)]
+pub(super) struct ModernGroups {
+    groups: BTreeMap<Name, Box<ModernGroup>>,
+    /// The committed value of each record key of the modern groups.
+    stored: BTreeMap<Bytes, Bytes>,
+    /// The most recent append for any modern group.
+    last_append: Option<AppendToken>,
+    /// A counter that is incremented on each change of the cluster metadata. A group rechecks its topics if
+    /// it last checked them at an older version.
+    pub(super) topics_version: u64,
+    errands: Errands,
+    /// The last group checked by the expiry scan in progress.
+    expiry_cursor: Option<Name>,
+}
+
+/// The client that sent a request.
+pub(super) struct Sender<'a> {
+    pub(super) waiter: Waiter,
+    pub(super) client_id: &'a str,
+    pub(super) client_host: &'a str,
+    /// `None` if the client may see every topic.
+    pub(super) sight: Option<Arc<dyn TopicSight>>,
+}
+
+impl ModernGroups {
+    /// Whether a modern group with this id exists.
+    pub(super) fn has(&self, group: &str) -> bool {
+        self.groups.contains_key(group)
+    }
+}
+
+impl GroupCoordinator {
+    /// Handles a request for a consumer, share or streams group.
+    pub(super) fn handle_modern(&mut self, sender: &Sender<'_>, request: &ModernRequest) {
+        use {ModernRequest as Ask, ModernResponse as Answer};
+        let waiter = sender.waiter;
+        let renewal = Renewal::of(request, sender.client_id, sender.client_host);
+        if let Some(response) = renewal.and_then(|renewal| self.renew(&renewal, self.clock.now_ms)) {
+            return self.reply(waiter, GroupResponse::Modern(response));
+        }
+        let response = match request {
+            Ask::ConsumerGroupHeartbeat(beat) => {
+                self.consumer_heartbeat(sender, beat).map(Answer::ConsumerGroupHeartbeat)
+            }
+            Ask::ShareGroupHeartbeat(beat) => {
+                self.share_heartbeat(sender, beat).map(Answer::ShareGroupHeartbeat)
+            }
+            Ask::StreamsGroupHeartbeat(beat) => {
+                self.streams_heartbeat(sender, beat).map(Answer::StreamsGroupHeartbeat)
+            }
+            Ask::ConsumerGroupDescribe(_) => {
+                self.sole(Kind::Consumer, request).map(|group| group.describe_consumers(&*self.topics))
+            }
+            Ask::ShareGroupDescribe(_) => {
+                self.sole(Kind::Share, request).map(|group| group.describe_sharers(&*self.topics))
+            }
+            Ask::StreamsGroupDescribe(_) => {
+                self.sole(Kind::Streams, request).map(ModernGroup::describe_streams)
+            }
+            Ask::DescribeShareGroupOffsets(asked) => return self.describe_starts(waiter, asked),
+            Ask::AlterShareGroupOffsets(asked) => match self.alter_starts(waiter, asked) {
+                Ok(()) => return,
+                Err(fault) => Err(fault),
+            },
+            Ask::DeleteShareGroupOffsets(asked) => match self.delete_starts(waiter, asked) {
+                Ok(()) => return,
+                Err(fault) => Err(fault),
+            },
+            // These requests go to partition leaders, not to the coordinator.
+            Ask::ShareFetch(_) | Ask::ShareAcknowledge(_) => Err(ErrorCode::InvalidRequest.into()),
+        };
+        let response = response.unwrap_or_else(|fault| request.refused(fault));
+        self.reply_when_committed(waiter, GroupResponse::Modern(response));
+    }
+
+    /// Returns the group that a request refers to. The request handler has already split multi-group
+    /// requests, so there is only one.
+    fn sole(&self, kind: Kind, request: &ModernRequest) -> Result<&ModernGroup, Fault> {
+        let id = request.groups().pop().filter(|id| !id.is_empty()).ok_or(ErrorCode::InvalidGroupId)?;
+        let group = self.modern.groups.get(&id).filter(|group| group.kind == kind);
+        group.map(Box::as_ref).ok_or_else(|| self.not_found(kind, &id))
+    }
+
+    /// Returns GROUP_ID_NOT_FOUND with Kafka's exact message, which Kafka's tools match on.
+    fn not_found(&self, kind: Kind, id: &str) -> Fault {
+        let why = match self.modern.has(id) || self.groups.contains_key(id) {
+            true => format!("Group {id} is not a {} group.", kind.name()),
+            false => format!("Group {id} not found."),
+        };
+        Fault::new(ErrorCode::GroupIdNotFound, why)
+    }
+}
+
+/// Returns INVALID_REQUEST with the message `why` unless `is_well` is true.
+fn require(is_well: bool, why: &str) -> Result<(), Fault> {
+    if is_well { Ok(()) } else { Err(Fault::new(ErrorCode::InvalidRequest, why)) }
+}
+
+/// Rejects member metadata that is too large for Kafka's coordinator to store.
+fn require_small(said: Option<&impl Wire>) -> Result<(), Fault> {
+    let fits = said.is_none_or(|said| said.to_versioned(0).is_ok_and(|bytes| bytes.len() <= 1 << 20));
+    require(fits, "A member's subscription, topology and client tags must not exceed 1 MiB each.")
+}
+
+/// Whether a field is present but empty or only whitespace.
+fn is_blank(text: Option<&Name>) -> bool {
+    text.is_some_and(|text| text.trim().is_empty())
+}

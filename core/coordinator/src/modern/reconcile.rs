@@ -1,0 +1,92 @@
+//! Computes one member's next reconciliation step towards its target assignment. Pure.
+//!
+//! A member that owns units (partitions or tasks) outside its target stays at its epoch, in state
+//! `Unrevoked`, until it confirms that it has revoked them. It then moves to the target epoch and is assigned
+//! every target unit that no other member owns. If the member now has its whole target, its state is
+//! `Stable`. Otherwise its state is `Unreleased` until the other members have released the remaining units.
+//!
+//! ```text
+//! Unrevoked (same epoch) ─▶ Unreleased (target epoch) ─▶ Stable (target epoch)
+//! ```
+
+use std::collections::BTreeSet;
+
+use chronik_wal_format::planted::{Bug, is_planted};
+
+use super::Kind;
+use super::group::ModernGroup;
+use super::member::{Current, Held, Member, Progress, Source, Unit, Units};
+use super::records::Part;
+use crate::{Name, Topics};
+
+impl ModernGroup {
+    /// Returns a member's next assignment, or `None` if nothing changes. `owned` is the set of units that the
+    /// member reports; if absent, the member is assumed to own everything it was assigned.
+    pub fn next_step(&self, id: &Name, owned: Option<&Units>, topics: &dyn Topics) -> Option<Current> {
+        let member = self.members.get(id)?;
+        let now = &member.current;
+        let may_own = |units: &Held| {
+            self.kind != Kind::Share
+                && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
+        };
+        // Topics that the member has unsubscribed from are revoked immediately, before a new target is
+        // computed.
+        let has_new_profile = || self.changed.contains(&Part::Member(id.clone()));
+        match now.progress {
+            Progress::Stable if now.epoch == self.target_epoch && !has_new_profile() => return None,
+            Progress::Unrevoked if may_own(&now.revoking) => return None,
+            _ => {}
+        }
+        let target = self.wanted_target(member, topics);
+        let (mut assigned, revoking): (Held, Held) =
+            now.assigned.clone().into_iter().partition(|(unit, _)| target.contains(unit));
+        let previous_epoch = now.epoch;
+        if may_own(&revoking) {
+            return Some(Current {
+                epoch: now.epoch,
+                previous_epoch,
+                progress: Progress::Unrevoked,
+                assigned,
+                revoking,
+            });
+        }
+        let (epoch, mut progress) = (self.target_epoch, Progress::Stable);
+        for unit in target.into_iter().filter(|unit| !now.assigned.contains_key(unit)) {
+            if self.is_taken(id, unit) {
+                progress = Progress::Unreleased;
+            } else {
+                assigned.insert(unit.clone(), epoch);
+            }
+        }
+        let is_news = (epoch, progress, &assigned) != (now.epoch, now.progress, &now.assigned);
+        is_news.then(|| Current { epoch, previous_epoch, progress, assigned, revoking: Held::new() })
+    }
+
+    /// Returns the member's target assignment, restricted to topics that it still subscribes to.
+    fn wanted_target<'a>(&self, member: &'a Member, topics: &dyn Topics) -> BTreeSet<&'a Unit> {
+        let ids: BTreeSet<_> =
+            self.subscription(member).filter_map(|name| Some(topics.topic(name)?.id)).collect();
+        member.target.iter().filter(|(source, _)| source.topic().is_none_or(|id| ids.contains(id))).collect()
+    }
+
+    /// Whether another member prevents this member from being assigned a unit. In a streams group, members in
+    /// the same process share one state directory per task, so only one of them may hold the task, whether as
+    /// active or as standby.
+    pub fn is_taken(&self, id: &Name, unit: &Unit) -> bool {
+        if is_planted(Bug::AssignedWhileOwned) {
+            return false;
+        }
+        let process = |id: &Name| self.members.get(id).map(|member| &member.profile.process_id);
+        let is_in_process = |source: Source| {
+            self.owners_of(&(source, unit.1)).any(|other| other != id && process(other) == process(id))
+        };
+        let is_owned = || self.owners_of(unit).any(|other| other != id);
+        match &unit.0 {
+            Source::Topic(_) => is_owned(),
+            Source::Active(part) => is_owned() || is_in_process(Source::Standby(part.clone())),
+            Source::Standby(part) => {
+                is_in_process(Source::Active(part.clone())) || is_in_process(unit.0.clone())
+            }
+        }
+    }
+}

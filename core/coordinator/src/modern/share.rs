@@ -1,0 +1,212 @@
+//! The group coordinator's part of share groups: membership and admin requests for start offsets.
+//!
+//! An assignment only tells members which partitions to fetch from. Partition leaders decide which records
+//! each member gets. Share coordinators store the delivery state, and `errands` sends the requests to them.
+
+use chronik_net_codec::modern::{
+    AlterShareOffsets, AlteredStart, ChangedOffsets, DeleteShareOffsets, DeletedStarts, DescribeShareOffsets,
+    GroupStarts, HeartbeatAnswer, ModernResponse, Partitions, ShareHeartbeat, Start, TopicRows,
+};
+use chronik_net_codec::{ErrorCode, Fault};
+use kafka_protocol::messages::DeleteGroupsRequest;
+
+use super::errands::{Purpose, Then};
+use super::group::ModernGroup;
+use super::member::LEAVES;
+use super::{Kind, Sender, is_blank, require, require_small};
+use crate::member::Waiter;
+use crate::share::{MEMBER_ID_BYTES_MAX, Operation, ShareKey};
+use crate::{GroupCoordinator, Name};
+
+impl GroupCoordinator {
+    pub(super) fn share_heartbeat(
+        &mut self,
+        sender: &Sender<'_>,
+        beat: &ShareHeartbeat,
+    ) -> Result<HeartbeatAnswer, Fault> {
+        let (id, epoch) = (&beat.member_id, beat.member_epoch);
+        require(
+            !is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX,
+            "MemberId must have 1 to 36 characters.",
+        )?;
+        require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
+        require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
+        require_small(beat.topic_names.as_ref())?;
+        require(epoch >= LEAVES, "MemberEpoch is invalid.")?;
+        let subscribes = beat.topic_names.as_ref().is_some_and(|names| !names.is_empty());
+        require(epoch != 0 || subscribes, "SubscribedTopicNames must be set in first request.")?;
+        self.in_group(Kind::Share, &beat.group_id, epoch == 0, |this, group| {
+            if epoch == LEAVES {
+                return this.leave(group, id, None, LEAVES);
+            }
+            group.admit(id, epoch, None)?;
+            let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), -1);
+            if let Some(names) = &beat.topic_names {
+                profile.subscribe(names);
+            }
+            group.resubscribe(id, profile);
+            let has_news = this.advance(group, id, None);
+            Ok(this.heartbeat_answer(group, id, has_news || beat.topic_names.is_some(), epoch))
+        })
+    }
+
+    /// Handles DescribeShareGroupOffsets for one group. A partition without a share-partition state gets
+    /// start offset −1 and no error.
+    pub(super) fn describe_starts(&mut self, waiter: Waiter, request: &DescribeShareOffsets) {
+        let asked = request.groups.first().cloned().unwrap_or_default();
+        let shared = self.modern.groups.get(&asked.group_id).map(|group| &group.shared);
+        let all = || {
+            let ready =
+                shared.into_iter().flat_map(|shared| shared.values()).filter(|topic| topic.ready_count > 0);
+            ready
+                .map(|topic| Partitions {
+                    of: topic.name.clone(),
+                    partitions: (0..).take(topic.ready_count).collect(),
+                    epochs: None,
+                })
+                .collect()
+        };
+        let (mut topics, mut wanted) = (Vec::new(), Vec::new());
+        for Partitions { of: topic_name, mut partitions, .. } in asked.topics.unwrap_or_else(all) {
+            partitions.sort_unstable();
+            partitions.dedup();
+            let topic_id = self.topics.topic(&topic_name).map(|topic| topic.id).unwrap_or_default();
+            let count = shared.and_then(|shared| shared.get(&topic_id)).map_or(0, |topic| topic.ready_count);
+            for (row, partition) in
+                partitions.iter().enumerate().filter(|(_, number)| (0..count as i32).contains(number))
+            {
+                wanted.push((
+                    (topics.len(), row),
+                    ShareKey { group: asked.group_id.clone(), topic_id, partition: *partition },
+                ));
+            }
+            let unknown = |partition| Start {
+                partition,
+                start_offset: -1,
+                leader_epoch: -1,
+                lag: -1,
+                fault: Fault::default(),
+            };
+            topics.push(TopicRows {
+                topic_name,
+                topic_id,
+                partitions: partitions.into_iter().map(unknown).collect(),
+            });
+        }
+        let group = GroupStarts { group_id: asked.group_id.clone(), topics, fault: Fault::default() };
+        let call = self.modern.errands.next_call();
+        let then = Then::Describe { group, missing: wanted.len() };
+        for (place, key) in wanted {
+            self.send_errand(key, Operation::Summary, Purpose::Describe { call, place });
+        }
+        self.await_errands(call, waiter, &asked.group_id, then);
+    }
+
+    /// Handles AlterShareGroupOffsets, which discards the delivery state of the given partitions.
+    pub(super) fn alter_starts(&mut self, waiter: Waiter, request: &AlterShareOffsets) -> Result<(), Fault> {
+        let topics = self.in_empty_group(&request.group_id, true, |this, group| {
+            let mut topics = Vec::new();
+            for asked in &request.topics {
+                let known = this.topics.topic(&asked.topic_name);
+                if let Some(known) = &known {
+                    this.share_topic(group, known);
+                }
+                let mut partitions = Vec::new();
+                for row in &asked.partitions {
+                    let fault = match known.as_ref().filter(|known| known.has_partition(row.partition)) {
+                        None => Fault::new(ErrorCode::UnknownTopicOrPartition, "There is no such partition."),
+                        Some(_) if row.start_offset < -1 => {
+                            Fault::new(ErrorCode::InvalidRequest, "The offset is negative.")
+                        }
+                        Some(known) if group.shared[&known.id].is_going => {
+                            ErrorCode::CoordinatorLoadInProgress.into()
+                        }
+                        Some(known) => {
+                            this.change_state(
+                                group,
+                                known.id,
+                                row.partition,
+                                Operation::Reset,
+                                row.start_offset,
+                            );
+                            Fault::default()
+                        }
+                    };
+                    partitions.push(AlteredStart { partition: row.partition, fault });
+                }
+                let topic_id = known.map(|known| known.id).unwrap_or_default();
+                topics.push(TopicRows { topic_name: asked.topic_name.clone(), topic_id, partitions });
+            }
+            topics
+        })?;
+        let response =
+            ModernResponse::AlterShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
+        self.await_changes(waiter, &request.group_id, Then::Answer(response));
+        Ok(())
+    }
+
+    /// Handles DeleteShareGroupOffsets.
+    pub(super) fn delete_starts(
+        &mut self,
+        waiter: Waiter,
+        request: &DeleteShareOffsets,
+    ) -> Result<(), Fault> {
+        let topics = self.in_empty_group(&request.group_id, false, |this, group| {
+            let rows = request.topics.iter().map(|asked| {
+                let topic_id = this.topics.topic(&asked.topic_name).map(|topic| topic.id).unwrap_or_default();
+                let fault = match this.unshare_topic(group, topic_id) {
+                    true => Fault::default(),
+                    false => Fault::new(
+                        ErrorCode::UnknownTopicOrPartition,
+                        "There is no offset information to delete.",
+                    ),
+                };
+                DeletedStarts { topic_name: asked.topic_name.clone(), topic_id, fault }
+            });
+            rows.collect()
+        })?;
+        let response =
+            ModernResponse::DeleteShareGroupOffsets(ChangedOffsets { topics, ..Default::default() });
+        self.await_changes(waiter, &request.group_id, Then::Answer(response));
+        Ok(())
+    }
+
+    /// If a DeleteGroups request is for an empty share group that still has share-partition states, starts
+    /// deleting those states and returns true. The group itself is deleted afterwards.
+    pub(crate) fn deletes_states_first(&mut self, waiter: Waiter, request: &DeleteGroupsRequest) -> bool {
+        let [id] = &request.groups_names[..] else { return false };
+        let Some(group) = self.modern.groups.get(id.as_str()).filter(|group| !group.shared.is_empty()) else {
+            return false;
+        };
+        let (id, topics): (Name, Vec<_>) = (group.id.clone(), group.shared.keys().copied().collect());
+        let begun = self.in_empty_group(&id, false, |this, group| {
+            for topic_id in topics {
+                this.unshare_topic(group, topic_id);
+            }
+        });
+        if begun.is_ok() {
+            self.await_changes(waiter, &id, Then::Delete(request.clone()));
+        }
+        begun.is_ok()
+    }
+
+    /// Increments the epoch of an empty share group and runs `work` on the group. The new epoch lets share
+    /// coordinators distinguish the resulting requests from older ones.
+    fn in_empty_group<T>(
+        &mut self,
+        id: &Name,
+        may_make: bool,
+        work: impl FnOnce(&mut Self, &mut ModernGroup) -> T,
+    ) -> Result<T, Fault> {
+        if id.is_empty() {
+            return Err(ErrorCode::InvalidGroupId.into());
+        }
+        self.in_group(Kind::Share, id, may_make, |this, group| {
+            if !group.members.is_empty() {
+                return Err(Fault::new(ErrorCode::NonEmptyGroup, "The group is not empty."));
+            }
+            group.raise_epoch();
+            Ok(work(this, group))
+        })
+    }
+}

@@ -1,0 +1,307 @@
+//! StreamsGroupHeartbeat. The members of a streams group are the threads of a Kafka Streams application. This
+//! module handles their heartbeats, the application's topology, and the statuses in the responses.
+
+use std::collections::BTreeMap;
+
+use chronik_net_codec::modern::{
+    EndpointPartitions, Partitions, Status, StreamsAnswer, StreamsHeartbeat, Subtopology, TaskIds, Tasks,
+    Topology,
+};
+use chronik_net_codec::{Fault, Unsent};
+
+use super::group::ModernGroup;
+use super::member::{LEAVES, Member, Source, Units, tasks, units};
+use super::records::Part;
+use super::topology::{self, Layout, status};
+use super::{Kind, Sender, is_blank, require, require_small};
+use crate::{GroupCoordinator, Name, Topics};
+
+/// Heartbeat interval while the application's internal topics are being created.
+const MAKING_INTERVAL_MS: i32 = 500;
+
+/// The state of a streams group other than its members.
+#[derive(Default)]
+pub(super) struct Application {
+    /// The topology sent by the first member, with subtopologies sorted by id.
+    pub topology: Option<Topology>,
+    /// Whether all topics met the topology's requirements at the group epoch.
+    pub is_valid: bool,
+    /// `streams.num.standby.replicas` at the group epoch.
+    pub standby_count: usize,
+    pub layout: Layout,
+    /// A counter that is incremented whenever the tasks of a member change, if that member has an endpoint.
+    endpoint_epoch: i32,
+    /// The member that requested an application shutdown.
+    stopped_by: Option<Name>,
+}
+
+impl Application {
+    pub fn subtopologies(&self) -> &[Subtopology] {
+        self.topology.as_ref().map_or(&[], |topology| &topology.subtopologies)
+    }
+
+    pub fn topology_epoch(&self) -> i32 {
+        self.topology.as_ref().map_or(0, |topology| topology.epoch)
+    }
+
+    pub fn place_of(&self, subtopology: &Name) -> Option<usize> {
+        self.subtopologies().binary_search_by_key(&subtopology, |part| &part.id).ok()
+    }
+
+    /// Rebuilds derived state after loading. The endpoint epoch is not persisted. Its new value is taken from
+    /// the clock, so that it differs from any value that members still hold.
+    pub fn resume(&mut self, topics: &dyn Topics, wall_ms: i64) {
+        self.layout = Layout::new(self.subtopologies(), topics);
+        self.endpoint_epoch = (wall_ms % (1 << 30)) as i32;
+    }
+
+    pub fn member_has_gone(&mut self, member: &Member, was_last: bool) {
+        self.tasks_have_changed(member);
+        self.stopped_by.take_if(|_| was_last);
+    }
+
+    fn tasks_have_changed(&mut self, member: &Member) {
+        self.endpoint_epoch = self.endpoint_epoch.wrapping_add(i32::from(member.profile.endpoint.is_some()));
+    }
+
+    /// Returns the partitions that the given tasks read.
+    fn partitions_of(&self, tasks: &TaskIds, topics: &dyn Topics) -> Vec<Partitions<Name>> {
+        let mut rows = Vec::new();
+        for row in tasks {
+            let inputs =
+                self.place_of(&row.of).into_iter().flat_map(|place| self.subtopologies()[place].inputs());
+            for topic in inputs.filter_map(|name| topics.topic(name)) {
+                let partitions =
+                    row.partitions.iter().copied().filter(|number| topic.has_partition(*number)).collect();
+                rows.push(Partitions { of: topic.name, partitions, epochs: None });
+            }
+        }
+        rows
+    }
+}
+
+impl ModernGroup {
+    /// Rechecks the topology against the topics. Increments the group epoch if the topology's validity or the
+    /// standby count changed.
+    pub fn look_at_topology(&mut self, topics: &dyn Topics) {
+        let application = &mut self.application;
+        application.layout = Layout::new(application.subtopologies(), topics);
+        let now = (application.layout.obstacle.is_none(), self.settings.standby_count);
+        if now != (application.is_valid, application.standby_count) {
+            (application.is_valid, application.standby_count) = now;
+            self.raise_epoch();
+        }
+    }
+
+    /// Rejects a topology that differs from the group's topology, unless its epoch is older. Also rejects
+    /// reported tasks that are not part of the group's topology.
+    fn check_fit(&self, topology: Option<&Topology>, owned: Option<&Units>, id: &Name) -> Result<(), Fault> {
+        let application = &self.application;
+        if let (Some(ours), Some(theirs)) = (&application.topology, topology) {
+            let why = "Topology updates are not supported yet: delete the group, or use a different \
+                 application.id.";
+            require(theirs.epoch < ours.epoch || theirs == ours, why)?;
+        }
+        let Some(member) = self.members.get(id).filter(|_| application.is_valid) else { return Ok(()) };
+        let exists = |(source, number): &(Source, i32)| {
+            let place = source.active().or(source.standby()).and_then(|part| application.place_of(part));
+            let count = place.and_then(|place| application.layout.task_counts.get(place));
+            count.is_some_and(|count| usize::try_from(*number).is_ok_and(|number| number < *count))
+        };
+        let was_given =
+            |unit| member.current.assigned.contains_key(unit) || member.current.revoking.contains_key(unit);
+        require(
+            owned.into_iter().flatten().all(|unit| was_given(unit) || exists(unit)),
+            "The member reported a task that is not part of the topology.",
+        )
+    }
+
+    fn statuses(&self, member: &Member) -> Vec<Status> {
+        let application = &self.application;
+        let mut all = Vec::new();
+        if member.profile.topology_epoch < application.topology_epoch() {
+            all.push(status(Status::STALE_TOPOLOGY, "The member has an older topology than the group."));
+        }
+        if self.target_epoch < self.epoch {
+            all.push(status(
+                Status::ASSIGNMENT_DELAYED,
+                "The assignment is delayed briefly so that more members can join.",
+            ));
+        }
+        all.extend(application.layout.obstacle.clone());
+        let asked = |id| {
+            format!(
+                "Member {id} encountered a fatal error and requested a shutdown of the whole application."
+            )
+        };
+        all.extend(
+            application.stopped_by.as_ref().map(|id| status(Status::SHUTDOWN_APPLICATION, &asked(id))),
+        );
+        all
+    }
+
+    /// Returns one entry per application instance, with the partitions of all its threads. The threads are
+    /// merged because the Java client keeps only the last entry for an endpoint.
+    fn endpoints(&self, topics: &dyn Topics) -> Vec<EndpointPartitions> {
+        let mut instances: BTreeMap<_, Units> = BTreeMap::new();
+        for member in self.members.values() {
+            if let Some(endpoint) = &member.profile.endpoint {
+                instances.entry(endpoint).or_default().extend(member.current.assigned.keys().cloned());
+            }
+        }
+        let rows = instances.into_iter().map(|(endpoint, units)| {
+            let Tasks { active, standby, .. } = tasks(&units);
+            let [active, standby] =
+                [active, standby].map(|tasks| self.application.partitions_of(&tasks, topics));
+            EndpointPartitions { endpoint: endpoint.clone(), active, standby }
+        });
+        rows.collect()
+    }
+}
+
+impl GroupCoordinator {
+    pub(super) fn streams_heartbeat(
+        &mut self,
+        sender: &Sender<'_>,
+        beat: &StreamsHeartbeat,
+    ) -> Result<StreamsAnswer, Fault> {
+        check(beat)?;
+        let mut topology = beat.topology.clone();
+        if let Some(topology) = &mut topology {
+            topology.subtopologies.sort();
+            topology::check(topology)?;
+        }
+        let id = &beat.member_id;
+        self.in_group(Kind::Streams, &beat.group_id, beat.member_epoch == 0, |this, group| {
+            if beat.member_epoch != LEAVES {
+                return this.run_tasks(group, sender, beat, topology);
+            }
+            if beat.shutdown_application && group.members.contains_key(id) {
+                group.application.stopped_by.get_or_insert_with(|| id.clone());
+            }
+            this.leave(group, id, None, LEAVES)?;
+            Ok(StreamsAnswer {
+                member_id: id.clone(),
+                member_epoch: LEAVES,
+                status: Some(Vec::new()),
+                ..StreamsAnswer::default()
+            })
+        })
+    }
+
+    fn run_tasks(
+        &mut self,
+        group: &mut ModernGroup,
+        sender: &Sender<'_>,
+        beat: &StreamsHeartbeat,
+        topology: Option<Topology>,
+    ) -> Result<StreamsAnswer, Fault> {
+        let (id, is_first) = (&beat.member_id, group.members.is_empty());
+        let lists = beat.active.as_ref().zip(beat.standby.as_ref());
+        let owned: Option<Units> = lists.map(|(active, standby)| {
+            units(active, Source::Active).chain(units(standby, Source::Standby)).collect()
+        });
+        group.check_fit(topology.as_ref(), owned.as_ref(), id)?;
+        group.admit(id, beat.member_epoch, owned.as_ref())?;
+        if is_first {
+            group.next_target_ms = self.deadline_in(group.settings.initial_delay_ms);
+        }
+        let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), beat.rebalance_timeout_ms);
+        profile.topology_epoch = topology.as_ref().map_or(profile.topology_epoch, |topology| topology.epoch);
+        profile.process_id = beat.process_id.clone().unwrap_or(profile.process_id);
+        profile.endpoint = beat.endpoint.clone().or(profile.endpoint);
+        profile.client_tags = beat.client_tags.clone().unwrap_or(profile.client_tags);
+        let is_other = group.set_profile(id, profile);
+        if is_other {
+            group.raise_epoch();
+        }
+        if group.application.topology.is_none() {
+            group.application.topology = topology;
+            group.changed.insert(Part::Topics);
+        }
+        if beat.shutdown_application {
+            group.application.stopped_by.get_or_insert_with(|| id.clone());
+        }
+        let has_news = self.advance(group, id, owned.as_ref());
+        let member = &group.members[id];
+        if has_news || is_other {
+            group.application.tasks_have_changed(member);
+        }
+        // A member whose reported tasks differ from its assignment may have missed a response.
+        let differs = owned.is_some_and(|owned| !owned.iter().eq(member.current.assigned.keys()));
+        Ok(self.streams_answer(group, beat, has_news || differs || beat.member_epoch != member.current.epoch))
+    }
+
+    fn streams_answer(
+        &self,
+        group: &ModernGroup,
+        beat: &StreamsHeartbeat,
+        tells_tasks: bool,
+    ) -> StreamsAnswer {
+        let (id, application) = (&beat.member_id, &group.application);
+        let member = &group.members[id];
+        let usual_ms = i32::try_from(group.limits().heartbeat_interval_ms).unwrap_or(i32::MAX);
+        let has_old_endpoints = beat.member_epoch == 0 || beat.endpoint_epoch != application.endpoint_epoch;
+        let mut answer = StreamsAnswer {
+            member_id: id.clone(),
+            member_epoch: member.current.epoch,
+            heartbeat_interval_ms: match application.layout.obstacle.as_ref().map(|status| status.code) {
+                None => self.heartbeat_interval_ms(group, id),
+                Some(Status::MISSING_INTERNAL_TOPICS) => usual_ms.min(MAKING_INTERVAL_MS),
+                // Do not shorten the interval: clients wait only two heartbeat intervals for missing source
+                // topics to appear.
+                Some(_) => usual_ms,
+            },
+            status: Some(group.statuses(member)),
+            endpoint_epoch: application.endpoint_epoch,
+            endpoints: has_old_endpoints.then(|| group.endpoints(&*self.topics)),
+            missing_topics: Unsent(application.layout.missing.clone()),
+            ..StreamsAnswer::default()
+        };
+        if tells_tasks {
+            let Tasks { active, standby, warmup } = tasks(member.current.assigned.keys());
+            (answer.active, answer.standby, answer.warmup) = (Some(active), Some(standby), Some(warmup));
+        }
+        answer
+    }
+}
+
+fn check(beat: &StreamsHeartbeat) -> Result<(), Fault> {
+    require(!is_blank(Some(&beat.member_id)), "MemberId can't be empty.")?;
+    require(!is_blank(Some(&beat.group_id)), "GroupId can't be empty.")?;
+    require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
+    require_small(beat.topology.as_ref())?;
+    require_small(beat.client_tags.as_ref())?;
+    require(
+        beat.instance_id.is_none(),
+        "Streams groups do not support static members: remove group.instance.id.",
+    )?;
+    require(beat.member_epoch >= LEAVES, "MemberEpoch is invalid.")?;
+    require(
+        beat.task_offsets.is_none() && beat.task_end_offsets.is_none(),
+        "Task offsets are not supported.",
+    )?;
+    require(beat.warmup.as_ref().is_none_or(Vec::is_empty), "Warm-up tasks are not supported.")?;
+    let lists = [&beat.active, &beat.standby, &beat.warmup];
+    let parts = beat.topology.iter().flat_map(|topology| &topology.subtopologies).map(|part| &part.id);
+    let mut ids = lists.into_iter().flatten().flatten().map(|row| &row.of).chain(parts);
+    require(ids.all(|id| id.len() <= 255), "A subtopology id must not exceed 255 bytes.")?;
+    require(
+        lists.iter().all(|list| list.is_some() == beat.active.is_some()),
+        "Active, standby and warm-up tasks must be either all set or all null.",
+    )?;
+    require(
+        beat.topology.is_some() == (beat.member_epoch == 0),
+        "The topology must be provided when (re-)joining, and only then.",
+    )?;
+    let Some(topology) = &beat.topology else { return Ok(()) };
+    require(beat.rebalance_timeout_ms != -1, "RebalanceTimeoutMs must be provided in first request.")?;
+    require(
+        lists.iter().all(|list| list.as_ref().is_some_and(Vec::is_empty)),
+        "Tasks must be empty when (re-)joining.",
+    )?;
+    require(
+        topology.subtopologies.iter().all(|part| part.source_regexes.is_empty()),
+        "Streams groups do not support regular expressions for source topics.",
+    )
+}

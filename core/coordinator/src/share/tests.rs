@@ -1,0 +1,158 @@
+//! Tests of `Window` and of the share coordinator that stores its state. The simulated partition log has
+//! batches of 500 records.
+
+use std::sync::Arc;
+
+use chronik_net_codec::modern::Acknowledgement;
+
+use super::window::{Holder, RENEW, Taking, Window};
+use super::*;
+use crate::modern::Settings;
+use crate::tests::table;
+use crate::{Action, CallId};
+
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
+
+fn window() -> Window {
+    Window::new(Settings::default().share, 0, &[])
+}
+
+/// Acquires up to `left` records below offset `end` for a member. Returns the acquired ranges as (first
+/// offset, last offset, delivery count).
+fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, bool)) -> Vec<(i64, i64, i16)> {
+    let holder = &Holder { member: member.into(), session: 1 };
+    let mut taking =
+        Taking { holder, until_ms: 30_000, left, is_exact, range_records: i64::MAX, acquired: Vec::new() };
+    for first in (0..end).step_by(500) {
+        window.acquire(first, end.min(first + 500), &mut taking);
+    }
+    taking
+        .acquired
+        .iter()
+        .map(|range| (range.first_offset, range.last_offset, range.delivery_count))
+        .collect()
+}
+
+fn say(window: &mut Window, member: &str, now_ms: u64, said: &[(i64, i64, &[i8])]) -> i16 {
+    window.release(|_, until_ms| until_ms <= now_ms);
+    let batches = said.iter().map(|&(first_offset, last_offset, types)| Acknowledgement {
+        first_offset,
+        last_offset,
+        types: types.to_vec(),
+    });
+    window.acknowledge(member, &batches.collect::<Vec<_>>(), now_ms).err().map_or(0, |fault| fault.code)
+}
+
+#[test]
+fn acknowledgements_are_atomic_and_survive_a_leader_change() {
+    let mut window = window();
+    assert_eq!(
+        [take(&mut window, "a", 10, (4, true)), take(&mut window, "b", 10, (4, false))],
+        [[(0, 3, 1)], [(4, 9, 1)]]
+    );
+    assert_eq!(say(&mut window, "b", 0, &[(0, 0, &[ACCEPT])]), 121);
+    assert_eq!(say(&mut window, "a", 0, &[(0, 1, &[ACCEPT]), (3, 4, &[ACCEPT])]), 121);
+    assert_eq!(say(&mut window, "b", 0, &[(4, 10, &[ACCEPT])]), 42);
+    assert_eq!(say(&mut window, "a", 0, &[(0, 3, &[ACCEPT, RELEASE, REJECT, ACCEPT])]), 0);
+    assert_eq!(take(&mut window, "b", 10, (10, true)), [(1, 1, 2)]);
+    let stored = window.stored(&ShareState::default(), 0);
+    assert_eq!((stored.start_offset, stored.done_count), (1, Some(2)));
+    let mut next = Window::new(window.settings, stored.start_offset, &stored.runs);
+    assert_eq!(take(&mut next, "c", 11, (10, true)), [(1, 1, 3), (4, 9, 2), (10, 10, 1)]);
+    let mut with_gap = Window::new(window.settings, 1, &stored.runs[1..3]);
+    assert_eq!(take(&mut with_gap, "c", 5, (10, true)), [(1, 1, 1), (4, 4, 1)]);
+}
+
+#[test]
+fn a_lock_lasts_while_it_is_renewed() {
+    let mut window = window();
+    take(&mut window, "a", 2, (2, true));
+    for now_ms in [29_000, 58_000, 87_000] {
+        assert_eq!(say(&mut window, "a", now_ms, &[(0, 0, &[RENEW])]), 0);
+    }
+    assert_eq!(say(&mut window, "a", 87_000, &[(1, 1, &[ACCEPT])]), 121);
+    assert_eq!(take(&mut window, "b", 2, (2, true)), [(1, 1, 2)]);
+    window.settings.may_renew = false;
+    assert_eq!(say(&mut window, "a", 88_000, &[(0, 0, &[RENEW])]), 121);
+}
+
+#[test]
+fn a_poison_record_is_archived_without_its_neighbours() {
+    for bad in [0, 123, 499] {
+        let (mut window, mut accepted) = (window(), 0);
+        while let Some(ranges) =
+            Some(take(&mut window, "a", 500, (500, false))).filter(|ranges| !ranges.is_empty())
+        {
+            let fails = ranges.iter().any(|(first, last, _)| (*first..=*last).contains(&bad));
+            for (first, last, count) in ranges {
+                assert!(count <= 5);
+                assert_eq!(
+                    say(&mut window, "a", 0, &[(first, last, &[if fails { RELEASE } else { ACCEPT }])]),
+                    0
+                );
+                accepted += if fails { 0 } else { last - first + 1 };
+            }
+        }
+        assert_eq!((accepted, window.exhausted_count), (499, 1));
+    }
+}
+
+#[test]
+fn the_lock_limit_blocks_acquisition_until_the_start_offset_advances() {
+    let mut window = window();
+    assert_eq!(take(&mut window, "a", 3_000, (9_999, false)), [(0, 1_999, 1)]);
+    say(&mut window, "a", 0, &[(1, 1_999, &[ACCEPT])]);
+    assert_eq!(take(&mut window, "b", 3_000, (9_999, false)), []);
+    say(&mut window, "a", 0, &[(0, 0, &[ACCEPT])]);
+    assert_eq!(take(&mut window, "b", 3_000, (9_999, false)), [(2_000, 2_999, 1)]);
+}
+
+#[test]
+fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
+    use {ErrorCode as E, Operation::*};
+    let mut log: Vec<crate::records::Record> = Vec::new();
+    // Columns: the operation; the state, leader and snapshot epochs; the start offset sent; the expected
+    // reply.
+    for (operation, [state_epoch, leader_epoch, snapshot_epoch], start_offset, told) in [
+        (Read, [0, 1, 0], 0, Err(E::UnknownTopicOrPartition)),
+        (Ensure, [2, 0, 0], -1, Ok(-1)),
+        (Read, [0, 1, 0], 0, Ok(-1)),
+        (Write, [2, 1, 1], 10, Ok(10)),
+        (Write, [2, 1, 1], 10, Ok(10)),
+        (Write, [2, 1, 2], 20, Ok(20)),
+        (Write, [2, 1, 1], 10, Err(E::FencedStateEpoch)),
+        (Ensure, [3, 0, 0], -1, Ok(20)),
+        (Read, [0, 2, 0], 0, Ok(20)),
+        (Write, [2, 1, 3], 30, Err(E::FencedLeaderEpoch)),
+        (Reset, [4, 0, 0], 5, Ok(5)),
+        (Write, [2, 2, 1], 30, Err(E::FencedStateEpoch)),
+        (Delete, [3, 0, 0], -1, Err(E::FencedStateEpoch)),
+        (Delete, [5, 0, 0], -1, Ok(-1)),
+        (Summary, [0, 0, 0], 0, Err(E::UnknownTopicOrPartition)),
+    ] {
+        let mut coordinator = ShareCoordinator::new(Arc::new(table()));
+        log.iter().for_each(|record| coordinator.load(&record.key, record.value.as_deref()).unwrap());
+        coordinator.activate(0);
+        let key = ShareKey { group: "g".into(), topic_id: Uuid::from_u128(1), partition: 0 };
+        let state =
+            ShareState { state_epoch, leader_epoch, snapshot_epoch, start_offset, ..Default::default() };
+        coordinator.handle(CallId(1), &ShareMessage { operation, key, state, ..Default::default() }, 0);
+        if told.is_ok() {
+            let [Action::Append { token, records, .. }] = &coordinator.take_actions()[..] else {
+                panic!("a successful request must append a record before it gets a reply")
+            };
+            log.extend_from_slice(records);
+            coordinator.appended(*token, true);
+        }
+        let [Action::Reply { response, .. }] = &coordinator.take_actions()[..] else {
+            panic!("expected exactly one reply")
+        };
+        assert_eq!(
+            (response.error == 0).then_some(response.state.start_offset).ok_or(response.code()),
+            told,
+            "{response:?}"
+        );
+    }
+}

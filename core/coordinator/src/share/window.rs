@@ -1,0 +1,383 @@
+//! A share group's in-flight records in one partition, from the first unfinished record to the last one ever
+//! delivered. Pure; owned by the shard that leads the partition.
+//!
+//! ```text
+//! Available ──acquire: count + 1──▶ Acquired ──accept──▶ Acknowledged
+//!     ▲                              │   └──reject, gap──▶ Archived
+//!     └─release, lock or session ends┘ (Archived instead, at the delivery limit)
+//! ```
+//! The window is a list of runs, which are ranges of offsets in the same state. Acquired records are
+//! persisted as available, but with their delivery count already incremented. As a result, no record exceeds
+//! the delivery limit even if the leader changes.
+//!
+//! Invariant: the runs are contiguous from the start offset, and the first run is unfinished.
+
+use chronik_net_codec::modern::{Acknowledgement, Acquired};
+use chronik_net_codec::{ErrorCode, Fault};
+use chronik_wal_format::planted::{Bug, is_planted};
+
+use super::{ShareState, StoredRun};
+use crate::Name;
+use crate::modern::ShareSettings;
+
+/// Number of records by which a fetch may exceed the record lock limit in order to acquire a whole batch.
+const OVERHANG_MAX: i64 = 10_000;
+
+/// Kafka's acknowledgement types. 0 (gap) and 3 (reject) archive the record.
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+/// The acknowledgement type that restarts a record's lock.
+pub const RENEW: i8 = 4;
+
+/// The holder of acquired records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// The member id, combined with the user that the member authenticated as.
+    pub member: Name,
+    /// The member's share session. Later sessions have higher numbers.
+    pub session: u64,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum State {
+    Available,
+    Acquired { holder: Holder, until_ms: u64 },
+    Acknowledged,
+    Archived,
+}
+
+/// The offsets `first..end`, all with the same state and delivery count.
+#[derive(Clone, Debug, PartialEq)]
+struct Run {
+    first: i64,
+    end: i64,
+    state: State,
+    count: i16,
+}
+
+/// The parameters and result of one fetch's acquisition in a partition.
+#[derive(Debug)]
+pub struct Taking<'a> {
+    /// The member that acquires the records.
+    pub holder: &'a Holder,
+    /// Time at which the locks expire.
+    pub until_ms: u64,
+    /// Number of records still wanted.
+    pub left: i64,
+    /// Whether `left` is a strict limit. Otherwise the fetch acquires up to the end of a batch.
+    pub is_exact: bool,
+    /// Target number of records per range in the response. A range that has reached this size ends at the
+    /// next batch boundary.
+    pub range_records: i64,
+    /// The ranges acquired so far.
+    pub acquired: Vec<Acquired>,
+}
+
+/// The in-flight records of a share-partition. See the module documentation.
+#[derive(Debug)]
+pub struct Window {
+    /// The share group's settings.
+    pub settings: ShareSettings,
+    start: i64,
+    runs: Vec<Run>,
+    version: u64,
+    /// Number of records archived because they reached the delivery limit. The owner reads and resets it.
+    pub exhausted_count: u64,
+}
+
+impl Run {
+    fn is_done(&self) -> bool {
+        matches!(self.state, State::Acknowledged | State::Archived)
+    }
+}
+
+impl Window {
+    /// Creates a window from stored runs. Offsets that they do not cover are available.
+    #[must_use]
+    pub fn new(settings: ShareSettings, start: i64, stored: &[StoredRun]) -> Self {
+        let mut window = Self { settings, start, runs: Vec::new(), version: 1, exhausted_count: 0 };
+        for run in stored {
+            let state = match run.state {
+                2 => State::Acknowledged,
+                4 => State::Archived,
+                _ => State::Available,
+            };
+            window.change(run.first_offset, run.last_offset.saturating_add(1), |new| {
+                (new.state, new.count) = (state.clone(), run.delivery_count)
+            });
+        }
+        window.tidy();
+        window
+    }
+
+    /// Returns a counter that increases whenever the window needs to be persisted.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Marks the window as needing to be persisted, even though nothing has changed.
+    pub fn touch(&mut self) {
+        self.version += 1;
+    }
+
+    /// Returns the state to persist as the successor of `before`.
+    #[must_use]
+    pub fn stored(&self, before: &ShareState, written_ms: i64) -> ShareState {
+        let mut runs: Vec<StoredRun> = Vec::new();
+        for run in &self.runs {
+            let state = match run.state {
+                State::Acquired { .. } if is_planted(Bug::AcquiredCountAsDone) => 2,
+                State::Available | State::Acquired { .. } => 0,
+                State::Acknowledged => 2,
+                State::Archived => 4,
+            };
+            match runs.last_mut().filter(|last| (last.state, last.delivery_count) == (state, run.count)) {
+                Some(last) => last.last_offset = run.end - 1,
+                None => runs.push(StoredRun {
+                    first_offset: run.first,
+                    last_offset: run.end - 1,
+                    state,
+                    delivery_count: run.count,
+                }),
+            }
+        }
+        let done: i64 = self.runs.iter().filter(|run| run.is_done()).map(|run| run.end - run.first).sum();
+        let (snapshot_epoch, done_count) =
+            (before.snapshot_epoch.wrapping_add(1), Some(i32::try_from(done).unwrap_or(i32::MAX)));
+        ShareState { snapshot_epoch, start_offset: self.start, written_ms, runs, done_count, ..*before }
+    }
+
+    /// Returns the first offset that could be acquired, or `None` if the record lock limit prevents it.
+    #[must_use]
+    pub fn next_offset(&self) -> Option<i64> {
+        self.available_from(self.start).map(|run| run.first)
+    }
+
+    fn available_from(&self, offset: i64) -> Option<Run> {
+        let later = &self.runs[self.runs.partition_point(|run| run.end <= offset)..];
+        let new = Run { first: self.end(), end: i64::MAX, state: State::Available, count: 0 };
+        let has_room = self.end() - self.start < self.settings.locks_max;
+        let run =
+            later.iter().find(|run| run.state == State::Available).cloned().or(has_room.then_some(new))?;
+        Some(Run { first: run.first.max(offset), ..run })
+    }
+
+    /// Acquires the available records of one batch of the partition log. Returns whether any were acquired.
+    pub fn acquire(&mut self, first: i64, end: i64, taking: &mut Taking<'_>) -> bool {
+        let (before, mut from) = (self.version, first);
+        while taking.left > 0
+            && let Some(run) = self.available_from(from).filter(|run| run.first < end)
+        {
+            let length = self.portion(&run, run.end.min(end) - run.first, taking);
+            if length <= 0 {
+                break;
+            }
+            let (state, delivery_count) =
+                (State::Acquired { holder: taking.holder.clone(), until_ms: taking.until_ms }, run.count + 1);
+            from = run.first + length;
+            self.change(run.first, from, |run| (run.state, run.count) = (state.clone(), delivery_count));
+            (taking.left, self.version) = (taking.left - length, self.version + 1);
+            let goes_on = |last: &&mut Acquired| {
+                (last.last_offset + 1, last.delivery_count) == (run.first, delivery_count)
+                    && run.first - last.first_offset < taking.range_records
+            };
+            match taking.acquired.last_mut().filter(goes_on) {
+                Some(last) => last.last_offset = from - 1,
+                None => taking.acquired.push(Acquired {
+                    first_offset: run.first,
+                    last_offset: from - 1,
+                    delivery_count,
+                }),
+            }
+        }
+        self.tidy();
+        self.version != before
+    }
+
+    /// Returns how many of the first `length` records of a run a fetch may acquire.
+    fn portion(&self, run: &Run, length: i64, taking: &mut Taking<'_>) -> i64 {
+        let limit = self.settings.deliveries_max;
+        if run.count < ((limit + 1) / 2).max(2) {
+            let is_new = run.first >= self.end();
+            let room = if is_new { self.settings.locks_max - (run.first - self.start) } else { length };
+            return length.min(if taking.is_exact { room.min(taking.left) } else { room + OVERHANG_MAX });
+        }
+        // One of these records may be causing members to fail. Deliver them separately from other records.
+        // Deliver fewer at a time on each attempt, and one at a time on the last attempt, so that the
+        // neighbouring records are not archived together with the bad one.
+        let wanted = std::mem::take(&mut taking.left);
+        match taking.acquired.is_empty() {
+            false => 0,
+            true if run.count + 1 >= limit => 1,
+            true => (length / 2).clamp(1, wanted),
+        }
+    }
+
+    /// Archives an offset range that has nothing to deliver, because it contains only transaction markers or
+    /// deleted, compacted or aborted records.
+    pub fn skip(&mut self, first: i64, end: i64) {
+        if self.available_from(first).is_some_and(|run| run.first < end) {
+            self.change(first, end, |run| {
+                if run.state == State::Available {
+                    run.state = State::Archived
+                }
+            });
+            self.version += 1;
+            self.tidy();
+        }
+    }
+
+    /// Advances the window to a new log start offset. Members that hold records below it may still
+    /// acknowledge them.
+    pub fn follow_log_start(&mut self, log_start: i64) {
+        if log_start > self.start {
+            self.change(self.start, log_start, |run| run.state = State::Archived);
+            self.version += 1;
+            self.tidy();
+        }
+    }
+
+    /// Applies a member's acknowledgements, either all or none. The batches must be ordered and well-formed.
+    ///
+    /// # Errors
+    /// If one of the records is not acquired by the member.
+    pub fn acknowledge(
+        &mut self,
+        member: &str,
+        batches: &[Acknowledgement],
+        now_ms: u64,
+    ) -> Result<(), Fault> {
+        batches.iter().try_for_each(|batch| self.check(member, batch))?;
+        let renewed_ms = now_ms + self.settings.lock_ms;
+        for batch in batches {
+            let mut first = batch.first_offset;
+            for alike in batch.types.chunk_by(PartialEq::eq) {
+                let end =
+                    if batch.types.len() == 1 { batch.last_offset + 1 } else { first + alike.len() as i64 };
+                self.change(first, end, |run| match (alike[0], &mut run.state) {
+                    (RENEW, State::Acquired { until_ms, .. }) => *until_ms = renewed_ms,
+                    (ACCEPT, state) => *state = State::Acknowledged,
+                    (RELEASE, state) => *state = State::Available,
+                    (_, state) => *state = State::Archived,
+                });
+                self.version += u64::from(alike[0] != RENEW);
+                first = end;
+            }
+        }
+        self.tidy();
+        Ok(())
+    }
+
+    fn check(&self, member: &str, batch: &Acknowledgement) -> Result<(), Fault> {
+        if batch.last_offset >= self.end() {
+            return Err(Fault::new(
+                ErrorCode::InvalidRequest,
+                format!("Offset {} was never acquired.", batch.last_offset),
+            ));
+        }
+        if !self.settings.may_renew && batch.types.contains(&RENEW) {
+            return Err(Fault::new(
+                ErrorCode::InvalidRecordState,
+                "share.renew.acknowledge.enable is off for this group.",
+            ));
+        }
+        let later = &self.runs[self.runs.partition_point(|run| run.end <= batch.first_offset)..];
+        let is_own =
+            |run: &Run| matches!(&run.state, State::Acquired { holder, .. } if *holder.member == *member);
+        match later.iter().take_while(|run| run.first <= batch.last_offset).all(is_own) {
+            true => Ok(()),
+            false => Err(not_acquired()),
+        }
+    }
+
+    /// Releases the locks for which `ends`, given the holder and the expiry time, returns true.
+    pub fn release(&mut self, ends: impl Fn(&Holder, u64) -> bool) {
+        for run in &mut self.runs {
+            if matches!(&run.state, State::Acquired { holder, until_ms } if ends(holder, *until_ms)) {
+                run.state = State::Available;
+            }
+        }
+        self.tidy();
+    }
+
+    /// Releases records that were acquired for a member but never reached it, and decrements their delivery
+    /// count.
+    pub fn take_back(&mut self, from: &Holder, ranges: &[Acquired]) {
+        for range in ranges {
+            self.change(range.first_offset, range.last_offset + 1, |run| {
+                if run.count == range.delivery_count
+                    && matches!(&run.state, State::Acquired { holder, .. } if holder == from)
+                {
+                    (run.state, run.count) = (State::Available, run.count - 1);
+                }
+            });
+            self.version += 1;
+        }
+        self.tidy();
+    }
+
+    /// Returns the record count and expiry time of each lock.
+    pub fn locks(&self) -> impl Iterator<Item = (i64, u64)> {
+        self.runs.iter().filter_map(|run| match run.state {
+            State::Acquired { until_ms, .. } => Some((run.end - run.first, until_ms)),
+            _ => None,
+        })
+    }
+
+    fn end(&self) -> i64 {
+        self.runs.last().map_or(self.start, |run| run.end)
+    }
+
+    /// Applies `change` to the offsets `first..end`, ignoring offsets below the window's start.
+    fn change(&mut self, first: i64, end: i64, change: impl FnMut(&mut Run)) {
+        let first = first.max(self.start);
+        if first >= end {
+            return;
+        }
+        if end > self.end() {
+            self.runs.push(Run { first: self.end(), end, state: State::Available, count: 0 });
+        }
+        let (from, to) = (self.cut(first), self.cut(end));
+        self.runs[from..to].iter_mut().for_each(change);
+    }
+
+    /// Splits the runs so that one starts at `offset`, and returns its index.
+    fn cut(&mut self, offset: i64) -> usize {
+        let place = self.runs.partition_point(|run| run.end <= offset);
+        let Some(run) = self.runs.get_mut(place).filter(|run| run.first < offset) else { return place };
+        let rest = Run { first: offset, ..run.clone() };
+        run.end = offset;
+        self.runs.insert(place + 1, rest);
+        place + 1
+    }
+
+    /// Archives records at the delivery limit, advances the start past finished records, and merges equal
+    /// adjacent runs.
+    fn tidy(&mut self) {
+        let limit = self.settings.deliveries_max;
+        for run in self.runs.iter_mut().filter(|run| run.state == State::Available && run.count >= limit) {
+            run.state = State::Archived;
+            self.exhausted_count += run.end.abs_diff(run.first);
+            self.version += 1;
+        }
+        let done = self.runs.iter().take_while(|run| run.is_done()).count();
+        self.start = self.runs.drain(..done).next_back().map_or(self.start, |run| run.end);
+        self.runs.dedup_by(|later, run| {
+            let is_alike = (&later.state, later.count) == (&run.state, run.count);
+            if is_alike {
+                run.end = later.end;
+            }
+            is_alike
+        });
+    }
+}
+
+/// Returns the error for a member that acknowledges a record it does not hold.
+#[must_use]
+pub fn not_acquired() -> Fault {
+    Fault::new(
+        ErrorCode::InvalidRecordState,
+        "A record is not acquired by this member: its lock may have expired.",
+    )
+}

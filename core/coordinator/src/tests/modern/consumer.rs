@@ -1,0 +1,267 @@
+//! Heartbeats of consumer groups.
+
+use super::*;
+
+#[test]
+fn a_partition_moves_only_after_its_owner_revokes_it_across_failovers() {
+    let mut bench = Bench::modern();
+    let steps: [(&str, &[i32], &[i32], &str); 13] = [
+        ("a", &[], &ALL, "Stable"),
+        ("b", &[], &[], "Reconciling"),
+        ("a", &ALL, &[0, 1, 2], "Reconciling"),
+        ("a", &[0, 1, 2, 3], &[0, 1, 2], "Reconciling"),
+        ("b", &[], &[], "Reconciling"),
+        ("a", &[0, 1, 2], &[0, 1, 2], "Reconciling"),
+        ("b", &[], &[3, 4, 5], "Stable"),
+        ("c", &[], &[], "Reconciling"),
+        ("a", &[0, 1], &[0, 1], "Reconciling"),
+        ("b", &[3, 4, 5], &[3, 4], "Reconciling"),
+        ("c", &[], &[2], "Reconciling"),
+        ("b", &[3, 4], &[3, 4], "Reconciling"),
+        ("c", &[2], &[2, 5], "Stable"),
+    ];
+    for (member, owned, given, state) in steps {
+        assert_eq!(
+            (&bench.step(member, owned)[..], &*bench.group().state),
+            (given, state),
+            "after {member} reported that it owns {owned:?}"
+        );
+        bench.fail_over_rewritten();
+    }
+    bench.survives_damage();
+    assert_eq!(bench.say(beat("c", -1, &[])), Ok((-1, Vec::new())));
+    assert_eq!([bench.step("a", &[0, 1]), bench.step("b", &[3, 4])], [[0, 1, 2], [3, 4, 5]]);
+    let written = bench.log.len();
+    bench.step("a", &[0, 1, 2]);
+    assert_eq!(bench.log.len(), written, "a steady-state heartbeat writes nothing");
+}
+
+#[test]
+fn created_expanded_and_recreated_topics_are_assigned() {
+    let mut bench = Bench::modern();
+    bench.topics.0.clear();
+    bench.configure(|_| {});
+    assert!(bench.step("a", &[]).is_empty());
+    for (id, count) in [(1, 3), (1, 6), (7, 2)] {
+        bench.set_topic("t", id, count);
+        assert_eq!(bench.step("a", &[]), ALL[..count]);
+        assert_eq!(bench.group().members[0].assignment.topics[0].topic_id.as_u128(), id);
+    }
+}
+
+#[test]
+fn only_the_current_epoch_the_previous_epoch_and_zero_are_accepted() {
+    let mut bench = Bench::modern();
+    let (old, _) = bench.say(beat("a", 0, &[])).unwrap();
+    bench.step("b", &[]);
+    let lost = bench.say(beat("a", old, &[0, 1, 2]));
+    assert_eq!(bench.say(beat("a", old, &[0, 1, 2])), lost);
+    for wrong in [
+        beat("a", old, &ALL),
+        ConsumerHeartbeat { owned: None, ..beat("a", old, &[]) },
+        beat("a", old + 2, &[]),
+        beat("a", old - 1, &[]),
+    ] {
+        assert_eq!(bench.say(wrong), Err(110));
+    }
+    assert_eq!(bench.say(beat("a", 0, &[])), lost);
+    assert_eq!(bench.say(beat("nobody", old, &[])), Err(25));
+}
+
+#[test]
+fn members_that_time_out_or_do_not_revoke_are_removed() {
+    let mut bench = Bench::modern();
+    let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
+    for _ in 0..4 {
+        assert!(bench.step("b", &[]).is_empty());
+        bench.say(ConsumerHeartbeat { owned: None, ..beat("a", epoch, &[]) }).unwrap();
+        bench.advance(5_001);
+    }
+    assert_eq!(bench.step("b", &[]), ALL);
+    bench.advance(44_000);
+    bench.fail_over();
+    bench.advance(44_999);
+    assert_eq!(&*bench.group().state, "Stable");
+    bench.advance(2);
+    assert_eq!(&*bench.group().state, "Empty");
+}
+
+#[test]
+fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
+    let mut bench = Bench::modern();
+    let own =
+        |member, epoch| ConsumerHeartbeat { instance_id: Some("one".into()), ..beat(member, epoch, &[]) };
+    let (epoch, _) = bench.say(own("a", 0)).unwrap();
+    assert_eq!(bench.say(own("b", 0)), Err(111));
+    bench.say(own("a", -2)).unwrap();
+    bench.fail_over_rewritten();
+    assert_eq!(bench.say(own("b", 0)), Ok((epoch, ALL.to_vec())));
+    assert_eq!(bench.say(own("a", epoch)), Err(82));
+    assert_eq!(left(Some(bench.ask(5, leave_request("g", &[("", Some("one"))])))).members[0].error_code, 0);
+    assert_eq!(bench.say(own("b", epoch)), Err(25));
+}
+
+#[test]
+fn an_expression_matches_whole_names_that_its_member_may_see() {
+    #[derive(Debug)]
+    struct Blind;
+    impl crate::modern::TopicSight for Blind {
+        fn sees(&self, topic: &str) -> bool {
+            topic != "topic-1"
+        }
+    }
+    let by = |text: &str| ConsumerHeartbeat {
+        topic_names: None,
+        topic_regex: Some(text.into()),
+        ..beat("a", 0, &[])
+    };
+    let mut bench = Bench::modern();
+    bench.set_topic("topic-1", 3, 1);
+    for (text, count) in [
+        ("topic", Ok(0)),
+        ("t|topic", Ok(6)),
+        (r"(?i)\QTOPIC-\E\p{N}", Ok(1)),
+        ("(", Err(128)),
+        ("a)(b", Err(128)),
+        (r"(?iu)\p{Any}", Err(128)),
+        ("(a{1000}){1000}", Err(128)),
+        ("topic-.*", Ok(1)),
+    ] {
+        assert_eq!(bench.say(by(text)).map(|(_, given)| given.len()), count, "{text}");
+    }
+    bench.fail_over_rewritten();
+    bench.set_topic("topic-2", 4, 2);
+    assert_eq!(bench.say(by("topic-.*")).unwrap().1, [0, 0, 1]);
+    bench.ask(
+        1,
+        RequestKind::Modern(
+            Arc::new(ModernRequest::ConsumerGroupHeartbeat(by("topic-.*"))),
+            Some(Arc::new(Blind)),
+        ),
+    );
+    assert!(bench.group().members[0].assignment.topics.iter().map(|row| &*row.topic_name).eq(["topic-2"]));
+}
+
+#[test]
+fn an_invalid_heartbeat_writes_no_records() {
+    let (mut bench, good) = (Bench::modern(), || beat("a", 0, &[]));
+    for (wrong, code) in [
+        (beat(" ", 0, &[]), 42),
+        (beat("a", 0, &[1]), 42),
+        (beat("a", -2, &[]), 42),
+        (beat("a", -3, &[]), 42),
+        (beat("a", 1, &[]), 69),
+        (ConsumerHeartbeat { topic_names: None, ..good() }, 42),
+        (ConsumerHeartbeat { topic_names: Some(vec!["t".repeat(30_000).into(); 40]), ..good() }, 42),
+        (ConsumerHeartbeat { rebalance_timeout_ms: -1, ..good() }, 42),
+        (ConsumerHeartbeat { assignor: Some("fair".into()), ..good() }, 112),
+    ] {
+        assert_eq!((bench.say(wrong), bench.log.len()), (Err(code), 0));
+    }
+    bench.configure(|settings| settings.limits[0].members_max = 1);
+    bench.step("b", &[]);
+    assert_eq!(bench.say(good()), Err(81));
+}
+
+#[test]
+fn the_assignor_is_chosen_by_majority() {
+    let mut bench = Bench::modern();
+    for (member, named, chosen) in
+        [("a", "range", "range"), ("b", "uniform", "uniform"), ("c", "range", "range")]
+    {
+        bench.say(ConsumerHeartbeat { assignor: Some(named.into()), ..beat(member, 0, &[]) }).unwrap();
+        assert_eq!(&*bench.group().assignor, chosen);
+    }
+}
+
+#[test]
+fn responses_wait_for_their_records_and_requests_can_be_retried() {
+    for was_committed in [false, true] {
+        let mut bench = Bench::modern();
+        let (epoch, _) = bench.say(beat("a", 0, &[])).unwrap();
+        bench.set_topic("t", 1, 7);
+        bench.is_stalled = true;
+        let calls = [(); 2]
+            .map(|()| bench.send(1, kind(ModernRequest::ConsumerGroupHeartbeat(beat("a", epoch, &ALL)))));
+        assert_eq!(
+            (bench.replies.len(), bench.in_flight.len()),
+            (0, 1),
+            "the second heartbeat appends nothing, but must also wait for the commit"
+        );
+        bench.log.extend(bench.in_flight[0].1.iter().filter(|_| was_committed).cloned());
+        bench.fail_over();
+        for call in calls {
+            let Some(GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(answer))) =
+                bench.answer(call)
+            else {
+                panic!("no ConsumerGroupHeartbeat response")
+            };
+            assert_eq!(told(answer), Err(16));
+        }
+        bench.is_stalled = false;
+        assert_eq!(bench.say(beat("a", epoch, &ALL)), Ok((epoch + 1, (0..7).collect())));
+    }
+}
+
+#[test]
+fn a_hundred_members_joining_together_need_two_target_assignments_and_three_heartbeats() {
+    let mut bench = Bench::new();
+    bench.set_topic("t", 1, 300);
+    let mut members = vec![(0, Vec::new()); 100];
+    for _ in 0..3 {
+        for (number, has) in members.iter_mut().enumerate() {
+            *has = bench.say(beat(&number.to_string(), has.0, &has.1)).unwrap();
+        }
+        bench.advance(1_000);
+    }
+    assert!(members.iter().all(|(_, partitions)| partitions.len() == 3));
+    assert_eq!(bench.log.iter().filter(|record| record.key[..2] == [0, 6]).count(), 2);
+    for interval_ms in [500, 5_000] {
+        assert_eq!(
+            ask!(bench, ConsumerGroupHeartbeat, beat("0", members[0].0, &members[0].1)).heartbeat_interval_ms,
+            interval_ms
+        );
+        bench.advance(10_000);
+    }
+}
+
+/// The regular path is forced by repeating the rebalance timeout in each heartbeat. That does not change the
+/// heartbeat's meaning, but rules out the fast path.
+#[test]
+fn fast_path_heartbeats_give_the_same_responses_and_records_as_the_regular_path() {
+    use rand::{Rng, SeedableRng};
+    let run = |seed, rebalance_timeout_ms| {
+        let (mut bench, mut rng) = (Bench::modern(), rand::rngs::SmallRng::seed_from_u64(seed));
+        let (mut members, mut answers) = ([("a", 0, Vec::new()), ("b", 0, Vec::new())], Vec::new());
+        for _ in 0..500 {
+            bench.advance(rng.random_range(0..5_000));
+            let (id, epoch, owned) = &mut members[rng.random_range(0..2)];
+            let mut said = match *epoch {
+                0 => beat(id, 0, &[]),
+                _ => ConsumerHeartbeat { rebalance_timeout_ms, topic_names: None, ..beat(id, *epoch, owned) },
+            };
+            match rng.random_range(0..120) {
+                0 => bench.set_topic("t", 1, rng.random_range(1..9)),
+                1 => bench.configure(|settings| {
+                    settings.limits[0].session_timeout_ms = rng.random_range(8_000..60_000)
+                }),
+                2 => bench.fail_over(),
+                3 => said.rack_id = Some(rng.random_range(0..2).to_string().into()),
+                4 => said.instance_id = Some("other".into()),
+                5 => said.member_epoch += rng.random_range(-1..2),
+                6 => said.member_epoch = -1,
+                _ => {}
+            }
+            let answer = ask!(bench, ConsumerGroupHeartbeat, said);
+            *epoch = answer.member_epoch.max(0);
+            if answer.assignment.is_some() {
+                *owned = told(answer.clone()).unwrap().1;
+            }
+            answers.push(answer);
+        }
+        (answers, bench.log.clone())
+    };
+    for seed in 0..20 {
+        assert!(run(seed, -1) == run(seed, 20_000), "seed {seed}");
+    }
+}

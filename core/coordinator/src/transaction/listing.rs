@@ -1,0 +1,96 @@
+//! Transaction listings and statistics for admin requests and the admin endpoint.
+
+use std::ops::Bound;
+
+use super::api::{ListFilter, TransactionView};
+use super::service::{Transaction, TransactionCoordinator};
+use super::state::State;
+use crate::Name;
+
+/// Transaction statistics of one coordinator.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TransactionFigures {
+    /// Number of open transactions.
+    pub open: usize,
+    /// Age of the oldest open transaction.
+    pub oldest_ms: u64,
+    /// Number of transactions committed since this node began hosting the partition.
+    pub committed: u64,
+    /// Number of transactions aborted since this node began hosting the partition.
+    pub aborted: u64,
+}
+
+impl TransactionFigures {
+    /// Combines the statistics of two coordinators.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self {
+            open: self.open + other.open,
+            oldest_ms: self.oldest_ms.max(other.oldest_ms),
+            committed: self.committed + other.committed,
+            aborted: self.aborted + other.aborted,
+        }
+    }
+}
+
+impl TransactionCoordinator {
+    /// Returns up to `limit` transactional ids that sort after `after`, in order.
+    #[must_use]
+    pub fn views(&self, after: Option<&str>, limit: usize) -> Vec<TransactionView> {
+        let after = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let ids = self.transactions.range::<str, _>((after, Bound::Unbounded));
+        ids.filter_map(|(id, known)| known.view(id)).take(limit).collect()
+    }
+
+    pub(super) fn wanted_views(&self, filter: &ListFilter) -> Vec<TransactionView> {
+        let views = self.transactions.iter().filter_map(|(id, known)| known.view(id));
+        views.filter(|view| view.is_wanted(filter, self.wall_ms)).collect()
+    }
+
+    /// Returns the current statistics.
+    #[must_use]
+    pub fn figures(&self, wall_ms: i64) -> TransactionFigures {
+        let began_ms = self.open.first().map(|(began_ms, _)| *began_ms);
+        let oldest_ms = began_ms.map_or(0, |began_ms| wall_ms.saturating_sub(began_ms).max(0).unsigned_abs());
+        TransactionFigures { open: self.open.len(), oldest_ms, ..self.figures }
+    }
+
+    /// Updates the statistics after an id has changed state.
+    pub(super) fn count(&mut self, id: &Name) {
+        let Some(known) = self.transactions.get_mut(id) else { return };
+        let Some(value) = &known.value else { return };
+        let began_ms = known.began_ms.take();
+        if let Some(began_ms) = began_ms {
+            self.open.remove(&(began_ms, id.clone()));
+        }
+        match value.state {
+            State::Ongoing | State::PrepareCommit | State::PrepareAbort => {
+                known.began_ms = Some(value.started_ms);
+                self.open.insert((value.started_ms, id.clone()));
+            }
+            // A completed transaction loaded from the partition log was already counted by the coordinator
+            // that completed it.
+            State::CompleteCommit if began_ms.is_some() => self.figures.committed += 1,
+            State::CompleteAbort if began_ms.is_some() => self.figures.aborted += 1,
+            State::CompleteCommit | State::CompleteAbort | State::Empty => {}
+        }
+    }
+}
+
+impl Transaction {
+    pub(super) fn view(&self, id: &Name) -> Option<TransactionView> {
+        let value = self.value.as_ref()?;
+        let partitions = match value.state.is_ending() {
+            true => self.missing.keys().cloned().collect(),
+            false => value.partitions.iter().cloned().collect(),
+        };
+        Some(TransactionView {
+            id: id.clone(),
+            producer: value.producer(),
+            state: value.state,
+            timeout_ms: value.timeout_ms,
+            started_ms: value.started_ms,
+            partitions,
+        })
+    }
+}

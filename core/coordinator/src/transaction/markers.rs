@@ -1,0 +1,100 @@
+//! Completes a transaction: writes a marker to each partition, then the Complete record.
+//!
+//! A marker request is retried until the partition has the marker or a newer coordinator has taken over. A
+//! partition may receive a marker twice, which is harmless.
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal_format::records::Marker;
+
+use super::api::{MarkerOrder, TopicPartition};
+use super::service::{Due, TransactionCoordinator};
+use super::state::State;
+use crate::{Action, Name};
+
+/// Time after which a marker request without a reply is resent, on the assumption that the request or the
+/// reply was lost.
+const ASK_AGAIN_MS: u64 = 1_000;
+/// Delay before retrying a marker that a partition rejected temporarily, for example because it has no
+/// leader.
+const RETRY_MS: u64 = 20;
+
+/// A partition that still lacks its marker.
+#[derive(Debug)]
+pub(super) struct Missing {
+    pub(super) id: Name,
+    pub(super) partition: TopicPartition,
+}
+
+impl TransactionCoordinator {
+    /// Requests markers from all partitions once the transaction's outcome is decided.
+    pub(super) fn begin_markers(&mut self, id: &Name) {
+        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+        // Deleted topics need no marker.
+        let there = value.partitions.iter().filter(|partition| self.is_there(partition));
+        let there: Vec<TopicPartition> = there.cloned().collect();
+        for partition in there {
+            let number = self.next_marker;
+            self.next_marker += 1;
+            self.markers.insert(number, Missing { id: id.clone(), partition: partition.clone() });
+            if let Some(known) = self.transactions.get_mut(id) {
+                known.missing.insert(partition, number);
+            }
+            self.ask_for_marker(number);
+        }
+        self.complete_if_marked(id);
+    }
+
+    /// Sends the request for a missing marker.
+    pub(super) fn ask_for_marker(&mut self, number: u64) {
+        let Some(Missing { id, partition }) = self.markers.get(&number) else { return };
+        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+        let order = MarkerOrder {
+            token: number,
+            partition: partition.clone(),
+            producer: value.producer(),
+            marker: Marker { commits: value.state == State::PrepareCommit, coordinator_epoch: self.epoch },
+            version: value.client_version,
+        };
+        self.actions.push(Action::Mark(order));
+        self.timers.schedule(Due::Marker(number), self.now_ms + ASK_AGAIN_MS);
+    }
+
+    /// Handles a partition leader's reply to a marker request.
+    pub fn marker_written(&mut self, number: u64, error: ErrorCode, now_ms: u64, wall_ms: i64) {
+        (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
+        if !self.markers.contains_key(&number) {
+            return;
+        }
+        match error {
+            ErrorCode::None => self.marker_is_there(number),
+            // A newer coordinator or producer epoch has taken over, so any marker that was needed has been
+            // written.
+            ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced => {
+                tracing::info!(%error, "skipping a transaction marker: the partition has a newer coordinator or producer epoch");
+                self.marker_is_there(number);
+            }
+            _ => self.timers.schedule(Due::Marker(number), self.now_ms + RETRY_MS),
+        }
+    }
+
+    /// Records that a partition does not need its marker any more.
+    pub(super) fn marker_is_there(&mut self, number: u64) {
+        let Some(Missing { id, partition }) = self.markers.remove(&number) else { return };
+        self.timers.cancel(&Due::Marker(number));
+        if let Some(known) = self.transactions.get_mut(&id) {
+            known.missing.remove(&partition);
+        }
+        self.complete_if_marked(&id);
+    }
+
+    /// Writes the Complete record if every partition has its marker. The next transaction can begin once that
+    /// record is committed.
+    pub(super) fn complete_if_marked(&mut self, id: &Name) {
+        let Some(known) = self.transactions.get(id) else { return };
+        let is_done = known.missing.is_empty() && !known.is_moving;
+        let value = known.value.as_ref().filter(|value| is_done && value.state.is_ending());
+        if let Some(next) = value.map(|value| value.completed(self.wall_ms)) {
+            self.begin_transition(id, Some(next), None);
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Handles requests from transactional producers and from partition leaders. The checks run in the same order
+//! as in Kafka, because the order decides which error a client gets, and clients treat some errors as fatal.
+//!
+//! While an operation on a transaction is pending, Kafka rejects further requests immediately with
+//! CONCURRENT_TRANSACTIONS. chronik instead lets such a request wait briefly. The pending operation takes
+//! milliseconds, whereas clients retry only after 20 to 100 ms.
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal_format::planted::{Bug, is_planted};
+
+use super::api::{
+    ListFilter, ProducerEpoch, TopicPartition, TransactionAnswer, TransactionQuestion, TransactionRequest,
+};
+use super::service::{Due, TransactionCoordinator};
+use super::state::{BUMPS_FROM, Begun, State, TransactionValue};
+use crate::wire::STRING_BYTES_MAX;
+use crate::{CallId, Name};
+
+/// Maximum number of requests waiting for one transaction. Further requests get CONCURRENT_TRANSACTIONS.
+const WAITING_MAX: usize = 256;
+/// Maximum time that a request waits for a pending operation.
+const PATIENCE_MS: u64 = 1_000;
+/// Maximum number of partitions in one transaction.
+const PARTITIONS_MAX: usize = 100_000;
+
+impl TransactionCoordinator {
+    pub(super) fn serve(&mut self, call: CallId, request: TransactionRequest) {
+        let TransactionRequest { id, question } = request;
+        if let TransactionQuestion::List(filter) = &question {
+            return self.list(call, filter);
+        }
+        if id.is_empty() || id.len() > STRING_BYTES_MAX {
+            return self.refuse(call, ErrorCode::InvalidRequest);
+        }
+        match question {
+            TransactionQuestion::Init { timeout_ms, former, spare } => {
+                self.init(call, &id, timeout_ms, former, spare);
+            }
+            TransactionQuestion::Add { producer, partitions, version } => {
+                self.add(call, &id, producer, partitions, version);
+            }
+            TransactionQuestion::Verify { producer, partitions } => {
+                match self.verify(&id, producer, &partitions) {
+                    Ok(parts) => self.confirm(call, &id, &partitions, parts),
+                    Err(error) => self.refuse(call, error),
+                }
+            }
+            TransactionQuestion::End { producer, commits, version, spare } => {
+                self.end(call, &id, producer, commits, version, spare);
+            }
+            TransactionQuestion::Describe => {
+                let view = self.transactions.get(&id).and_then(|known| known.view(&id));
+                let answer = view.map(|view| TransactionAnswer::Described(Box::new(view)));
+                let unknown = TransactionAnswer::Refused(ErrorCode::TransactionalIdNotFound);
+                self.reply(call, answer.unwrap_or(unknown));
+            }
+            TransactionQuestion::List(_) => {}
+        }
+    }
+
+    fn list(&mut self, call: CallId, filter: &ListFilter) {
+        let answer = TransactionAnswer::Listed(self.wanted_views(filter));
+        self.reply(call, answer);
+    }
+
+    fn init(
+        &mut self,
+        call: CallId,
+        id: &Name,
+        timeout_ms: i32,
+        former: Option<ProducerEpoch>,
+        spare: Option<i64>,
+    ) {
+        if timeout_ms <= 0 || timeout_ms > self.config.max_timeout_ms {
+            return self.refuse(call, ErrorCode::InvalidTransactionTimeout);
+        }
+        let Some(known) = self.transactions.get(id) else {
+            let Some(producer_id) = spare else {
+                return self.reply(call, TransactionAnswer::NeedsProducerId);
+            };
+            if !self.has_room() {
+                return self.refuse(call, ErrorCode::CoordinatorNotAvailable);
+            }
+            let first = TransactionValue::first(producer_id, timeout_ms, self.wall_ms);
+            return self.begin_as(call, id, first);
+        };
+        let again = TransactionQuestion::Init { timeout_ms, former, spare };
+        let Some(value) = known.value.as_ref().filter(|_| !known.is_moving) else {
+            return self.wait(call, id, again);
+        };
+        if former.is_some_and(|former| !value.knows(former)) {
+            return self.refuse(call, ErrorCode::ProducerFenced);
+        }
+        match value.state {
+            State::PrepareCommit | State::PrepareAbort => self.wait(call, id, again),
+            State::Ongoing => {
+                // Abort the open transaction, which fences the previous producer.
+                let next = value.ended(false, BUMPS_FROM, spare, self.wall_ms);
+                self.begin_transition(id, Some(next), None);
+                self.wait(call, id, again);
+            }
+            State::Empty | State::CompleteCommit | State::CompleteAbort => {
+                match value.begun(former, spare, timeout_ms, self.wall_ms) {
+                    Begun::Next(next) => self.begin_as(call, id, next),
+                    Begun::NeedsProducerId => self.reply(call, TransactionAnswer::NeedsProducerId),
+                    Begun::Fenced => self.refuse(call, ErrorCode::ProducerFenced),
+                }
+            }
+        }
+    }
+
+    fn begin_as(&mut self, call: CallId, id: &Name, value: TransactionValue) {
+        let answer = TransactionAnswer::Producer(value.producer());
+        self.begin_transition(id, Some(value), Some((call, answer)));
+    }
+
+    fn add(
+        &mut self,
+        call: CallId,
+        id: &Name,
+        producer: ProducerEpoch,
+        partitions: Vec<(Name, i32)>,
+        version: i16,
+    ) {
+        let Some(known) = self.transactions.get(id) else {
+            return self.refuse(call, ErrorCode::InvalidProducerIdMapping);
+        };
+        let value = known.value.as_ref().filter(|value| !known.is_moving && !value.state.is_ending());
+        let Some(value) = value else {
+            return self.wait(call, id, TransactionQuestion::Add { producer, partitions, version });
+        };
+        if let Some(error) = stranger(value, producer) {
+            return self.refuse(call, error);
+        }
+        let Some(partitions) = self.named(&partitions) else {
+            return self.refuse(call, ErrorCode::UnknownTopicOrPartition);
+        };
+        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+        let are_in = partitions.iter().all(|partition| value.partitions.contains(partition));
+        if value.state == State::Ongoing && are_in {
+            return self.reply(call, TransactionAnswer::Added);
+        }
+        if value.partitions.len() + partitions.len() > PARTITIONS_MAX {
+            return self.refuse(call, ErrorCode::InvalidRequest);
+        }
+        let next = value.with_partitions(partitions, version, self.wall_ms);
+        self.begin_transition(id, Some(next), Some((call, TransactionAnswer::Added)));
+    }
+
+    /// Adds the topic id to each partition. Returns `None` if any partition does not exist.
+    fn named(&self, partitions: &[(Name, i32)]) -> Option<Vec<TopicPartition>> {
+        let named = partitions.iter().map(|(topic, partition)| {
+            let known = self.topics.topic(topic).filter(|known| known.has_partition(*partition))?;
+            Some(TopicPartition { topic: known.name, topic_id: known.id, partition: *partition })
+        });
+        named.collect()
+    }
+
+    /// Whether a request refers to partitions missing from this node's metadata. They may have just been
+    /// created.
+    #[must_use]
+    pub fn names_unknown_topics(&self, request: &TransactionRequest) -> bool {
+        match &request.question {
+            TransactionQuestion::Add { partitions, .. } => {
+                self.is_active() && self.named(partitions).is_none()
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether each partition is in the transaction. A pending state transition is ignored, because
+    /// the partition leader that sent the request checks separately whether a marker has been written.
+    fn verify(
+        &self,
+        id: &Name,
+        producer: ProducerEpoch,
+        partitions: &[(Name, i32)],
+    ) -> Result<Vec<bool>, ErrorCode> {
+        let value = self.transactions.get(id).and_then(|known| known.value.as_ref());
+        let value = value.ok_or(ErrorCode::InvalidProducerIdMapping)?;
+        if let Some(error) = stranger(value, producer) {
+            return Err(error);
+        }
+        if value.state.is_ending() {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        let takes_part = |(topic, partition): &(Name, i32)| {
+            value.partitions.iter().any(|known| known.partition == *partition && known.topic == *topic)
+        };
+        Ok(partitions.iter().map(takes_part).collect())
+    }
+
+    /// Responds to a verification request. `parts` has one flag per partition, which is true if the client
+    /// added a partition with that name. Markers are addressed by topic id, so if such a topic has since been
+    /// re-created, the new topic is first added to the transaction. Kafka also accepts a write to the
+    /// re-created topic.
+    fn confirm(&mut self, call: CallId, id: &Name, partitions: &[(Name, i32)], parts: Vec<bool>) {
+        let Some(known) = self.transactions.get(id) else { return };
+        let Some(value) = &known.value else { return };
+        let confirmed = partitions.iter().zip(&parts).filter(|(_, takes_part)| **takes_part);
+        let current =
+            confirmed.filter_map(|(partition, _)| self.named(std::slice::from_ref(partition))).flatten();
+        let recreated: Vec<TopicPartition> =
+            current.filter(|current| !value.partitions.contains(current)).collect();
+        let answer = TransactionAnswer::Verified(parts);
+        if recreated.is_empty() || is_planted(Bug::VerifiedByName) {
+            return self.reply(call, answer);
+        }
+        if known.is_moving {
+            return self.refuse(call, ErrorCode::ConcurrentTransactions);
+        }
+        let mut next = value.with_partitions(recreated.iter().cloned(), value.client_version, self.wall_ms);
+        // Each re-created partition replaces the deleted partition with the same name.
+        let is_replaced = |old: &TopicPartition| {
+            recreated
+                .iter()
+                .any(|new| (&new.topic, new.partition) == (&old.topic, old.partition) && new != old)
+        };
+        next.partitions.retain(|partition| !is_replaced(partition));
+        self.begin_transition(id, Some(next), Some((call, answer)));
+    }
+
+    fn end(
+        &mut self,
+        call: CallId,
+        id: &Name,
+        producer: ProducerEpoch,
+        commits: bool,
+        version: i16,
+        spare: Option<i64>,
+    ) {
+        let Some(known) = self.transactions.get(id) else {
+            return self.refuse(call, ErrorCode::InvalidProducerIdMapping);
+        };
+        let again = TransactionQuestion::End { producer, commits, version, spare };
+        let Some(value) = &known.value else { return self.wait(call, id, again) };
+        let judged = match version >= BUMPS_FROM {
+            true if known.is_moving => Err(ErrorCode::ConcurrentTransactions),
+            true => value.judge_end_with_bump(producer, commits),
+            false => value.judge_end(producer, commits, known.is_moving),
+        };
+        match judged {
+            Err(ErrorCode::ConcurrentTransactions) => self.wait(call, id, again),
+            Err(error) => self.refuse(call, error),
+            Ok(End::Again) => {
+                let answer = TransactionAnswer::Producer(value.producer());
+                self.reply(call, answer);
+            }
+            Ok(End::Begin) if value.needs_next_producer(version) && spare.is_none() => {
+                self.reply(call, TransactionAnswer::NeedsProducerId);
+            }
+            Ok(End::Begin) => {
+                let next = value.ended(commits, version, spare, self.wall_ms);
+                let answer = TransactionAnswer::Producer(next.completed(self.wall_ms).producer());
+                self.begin_transition(id, Some(next), Some((call, answer)));
+            }
+        }
+    }
+}
+
+impl TransactionCoordinator {
+    /// Queues a request until the pending operation ends. The request is rejected if that takes too long.
+    fn wait(&mut self, call: CallId, id: &Name, question: TransactionQuestion) {
+        let known = self.transactions.get_mut(id).filter(|known| known.waiting.len() < WAITING_MAX);
+        let Some(known) = known else { return self.refuse(call, ErrorCode::ConcurrentTransactions) };
+        known.waiting.push((call, TransactionRequest { id: id.clone(), question }));
+        let patience = Due::Patience(id.clone());
+        if !self.timers.is_scheduled(&patience) {
+            self.timers.schedule(patience, self.now_ms + PATIENCE_MS);
+        }
+    }
+
+    /// Rejects the queued requests of an id with CONCURRENT_TRANSACTIONS.
+    pub(super) fn lose_patience(&mut self, id: &Name) {
+        let Some(known) = self.transactions.get_mut(id) else { return };
+        let waiting = std::mem::take(&mut known.waiting);
+        waiting.into_iter().for_each(|(call, _)| self.refuse(call, ErrorCode::ConcurrentTransactions));
+    }
+}
+
+/// The result of validating an EndTxn request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// Begin to commit or abort the transaction.
+    Begin,
+    /// The transaction has already ended with this outcome; repeat the response.
+    Again,
+}
+
+impl TransactionValue {
+    /// Validates EndTxn from a client whose epoch is not bumped between transactions.
+    pub(super) fn judge_end(
+        &self,
+        producer: ProducerEpoch,
+        commits: bool,
+        is_moving: bool,
+    ) -> Result<End, ErrorCode> {
+        if let Some(error) = stranger(self, producer) {
+            return Err(error);
+        }
+        if is_moving {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        match (self.state, commits) {
+            (State::Ongoing, _) => Ok(End::Begin),
+            (State::PrepareCommit, true) | (State::PrepareAbort, false) => {
+                Err(ErrorCode::ConcurrentTransactions)
+            }
+            (State::CompleteCommit, true) | (State::CompleteAbort, false) => Ok(End::Again),
+            _ => Err(ErrorCode::InvalidTxnState),
+        }
+    }
+
+    /// Validates EndTxn from a client whose epoch is bumped after each transaction. The epoch distinguishes a
+    /// retry from a request for the next transaction.
+    pub(super) fn judge_end_with_bump(
+        &self,
+        producer: ProducerEpoch,
+        commits: bool,
+    ) -> Result<End, ErrorCode> {
+        let is_after_last_epoch =
+            self.previous_producer_id == producer.id && producer.epoch == i16::MAX - 1 && self.epoch == 0;
+        if producer.id != self.producer_id && !is_after_last_epoch {
+            return Err(ErrorCode::InvalidProducerIdMapping);
+        }
+        let is_current = producer == self.producer();
+        let is_repeated = is_after_last_epoch
+            || (producer.id == self.producer_id && producer.epoch.checked_add(1) == Some(self.epoch));
+        let invalid = Err(ErrorCode::InvalidTxnState);
+        match (self.state, commits) {
+            (State::Ongoing, _) if is_current => Ok(End::Begin),
+            (State::Empty, false) if is_current => Ok(End::Begin),
+            (State::Empty, true) if is_current => invalid,
+            // This EndTxn is for the next transaction, but not all markers of the previous transaction are
+            // written yet. Kafka would fence such a client as a zombie.
+            (State::PrepareCommit | State::PrepareAbort, _) if is_current => {
+                Err(ErrorCode::ConcurrentTransactions)
+            }
+            (State::PrepareCommit, true) | (State::PrepareAbort, false) if is_repeated => {
+                Err(ErrorCode::ConcurrentTransactions)
+            }
+            (State::PrepareCommit | State::PrepareAbort, _) if is_repeated => invalid,
+            (State::CompleteCommit | State::CompleteAbort, false) if is_current => Ok(End::Begin),
+            (State::CompleteCommit | State::CompleteAbort, true) if is_current => invalid,
+            // Epoch `i16::MAX` is reserved for fencing and is never given to a client.
+            (State::CompleteCommit, true) | (State::CompleteAbort, false)
+                if is_repeated && self.epoch != i16::MAX =>
+            {
+                Ok(End::Again)
+            }
+            (State::CompleteCommit | State::CompleteAbort, _) if is_repeated && self.epoch != i16::MAX => {
+                invalid
+            }
+            _ => Err(ErrorCode::ProducerFenced),
+        }
+    }
+}
+
+/// Returns an error if the producer id or epoch is not the current one for the transactional id.
+fn stranger(value: &TransactionValue, producer: ProducerEpoch) -> Option<ErrorCode> {
+    match value.producer_id == producer.id {
+        false => Some(ErrorCode::InvalidProducerIdMapping),
+        true => (value.epoch != producer.epoch).then_some(ErrorCode::ProducerFenced),
+    }
+}

@@ -1,0 +1,405 @@
+//! The transaction coordinator's lifecycle and timers, and the persistence of state transitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_net_codec::ErrorCode;
+use uuid::Uuid;
+
+use super::api::{TopicPartition, TransactionAnswer, TransactionConfig, TransactionRequest};
+use super::listing::TransactionFigures;
+use super::markers::Missing;
+use super::records::{decode_key, encode_key};
+use super::state::{BUMPS_FROM, State, TransactionValue};
+use crate::records::{Record, RecordError};
+use crate::timers::Timers;
+use crate::topics::Topics;
+use crate::{Action, AppendError, AppendToken, CallId, Name};
+
+/// Maximum number of transactional ids per partition; further ids are rejected. Each uses a few hundred bytes
+/// until it expires.
+const IDS_MAX: usize = 200_000;
+/// Delay before retrying a transition that could not be started or written.
+const RETRY_MS: u64 = 100;
+/// Maximum number of expired ids deleted per tick.
+const EXPIRED_PER_TICK_MAX: usize = 500;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Loading,
+    Active,
+    Inactive,
+}
+
+/// Identifies a timer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
+    /// The transaction timeout.
+    Timeout(Name),
+    /// Retry of the Complete record, after all markers have been written.
+    Completion(Name),
+    /// Retry of a marker request.
+    Marker(u64),
+    /// Timeout of the requests queued for a transactional id.
+    Patience(Name),
+    /// The next scan for expired ids.
+    Expiry,
+}
+
+/// One transactional id.
+#[derive(Debug, Default)]
+pub(super) struct Transaction {
+    /// The committed value; `None` while the first record is in flight.
+    pub(super) value: Option<TransactionValue>,
+    /// Whether a transition is pending, meaning that its record is not yet committed.
+    pub(super) is_moving: bool,
+    /// In a Prepare state: the partitions that lack a marker, each with the token of its marker request.
+    pub(super) missing: BTreeMap<TopicPartition, u64>,
+    /// Requests to handle again when the pending transition or the transaction has ended.
+    pub(super) waiting: Vec<(CallId, TransactionRequest)>,
+    /// Start time of the open transaction, as stored in `TransactionCoordinator::open`.
+    pub(super) began_ms: Option<i64>,
+}
+
+/// A transition whose record is in flight. A value of `None` deletes the id.
+struct Transition {
+    id: Name,
+    value: Option<TransactionValue>,
+    reply: Option<(CallId, TransactionAnswer)>,
+}
+
+/// The transaction coordinator of one partition of `__transaction_state`.
+pub struct TransactionCoordinator {
+    pub(super) config: TransactionConfig,
+    phase: Phase,
+    pub(super) now_ms: u64,
+    pub(super) wall_ms: i64,
+    /// The coordinator epoch: the Raft term in which this node leads the partition.
+    pub(super) epoch: i32,
+    pub(super) transactions: BTreeMap<Name, Transaction>,
+    in_flight: BTreeMap<AppendToken, Transition>,
+    next_token: u64,
+    pub(super) markers: BTreeMap<u64, Missing>,
+    pub(super) next_marker: u64,
+    pub(super) timers: Timers<Due>,
+    pub(super) topics: Arc<dyn Topics>,
+    /// The open transactions, oldest first.
+    pub(super) open: BTreeSet<(i64, Name)>,
+    pub(super) figures: TransactionFigures,
+    unreadable_count: u64,
+    pub(super) actions: Vec<Action<TransactionAnswer>>,
+}
+
+impl TransactionCoordinator {
+    /// Creates a coordinator with no records loaded.
+    #[must_use]
+    pub fn new(config: TransactionConfig, topics: Arc<dyn Topics>) -> Self {
+        Self {
+            config,
+            phase: Phase::Loading,
+            now_ms: 0,
+            wall_ms: 0,
+            epoch: 0,
+            transactions: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            next_token: 1,
+            markers: BTreeMap::new(),
+            next_marker: 1,
+            timers: Timers::default(),
+            topics,
+            open: BTreeSet::new(),
+            figures: TransactionFigures::default(),
+            unreadable_count: 0,
+            actions: Vec::new(),
+        }
+    }
+
+    /// Applies new settings.
+    pub fn configure(&mut self, config: TransactionConfig) {
+        self.config = config;
+    }
+
+    /// Loads one committed record of the partition. All records must be loaded in order before
+    /// [`TransactionCoordinator::activate`].
+    ///
+    /// # Errors
+    /// If the record is corrupt or has a newer version. It is skipped and counted.
+    pub fn load(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
+        self.phase = Phase::Loading;
+        let loaded = decode_key(key).and_then(|id| {
+            let value = value.map(TransactionValue::decode).transpose()?;
+            match value {
+                Some(value) => drop(self.transactions.insert(id, Transaction::of(value))),
+                None => drop(self.transactions.remove(&id)),
+            }
+            Ok(())
+        });
+        if loaded.is_err() {
+            self.unreadable_count += 1;
+        }
+        loaded
+    }
+
+    /// Returns how many records [`TransactionCoordinator::load`] skipped.
+    #[must_use]
+    pub fn unreadable_count(&self) -> u64 {
+        self.unreadable_count
+    }
+
+    /// Starts serving requests, once all records are loaded and this node leads in term `epoch`. Resumes
+    /// writing the markers of every transaction in a Prepare state. Ongoing transactions get their full
+    /// timeout again, because their start time may come from another node's clock.
+    pub fn activate(&mut self, epoch: i32, now_ms: u64, wall_ms: i64) {
+        (self.now_ms, self.wall_ms, self.epoch) = (now_ms, wall_ms, epoch);
+        self.phase = Phase::Active;
+        let ids: Vec<Name> = self.transactions.keys().cloned().collect();
+        ids.into_iter().for_each(|id| self.entered(&id));
+        self.schedule_expiry();
+    }
+
+    /// Stops serving after a loss of leadership. Fails all waiting requests and discards all state.
+    pub fn deactivate(&mut self) {
+        self.actions.retain(|action| matches!(action, Action::Reply { .. }));
+        let waiting = std::mem::take(&mut self.transactions).into_values().flat_map(|known| known.waiting);
+        let replies = std::mem::take(&mut self.in_flight).into_values().filter_map(|moving| moving.reply);
+        let calls: Vec<CallId> = waiting.map(|(call, _)| call).chain(replies.map(|(call, _)| call)).collect();
+        calls.into_iter().for_each(|call| self.refuse(call, ErrorCode::NotCoordinator));
+        self.markers.clear();
+        self.open.clear();
+        self.timers.clear();
+        self.unreadable_count = 0;
+        self.phase = Phase::Inactive;
+    }
+
+    /// Whether the coordinator is serving requests.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.phase == Phase::Active
+    }
+
+    /// Handles a request. The response is emitted as an [`Action::Reply`], immediately or later.
+    pub fn handle(&mut self, call: CallId, request: TransactionRequest, now_ms: u64, wall_ms: i64) {
+        (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
+        match self.phase {
+            Phase::Active => self.serve(call, request),
+            Phase::Loading => self.refuse(call, ErrorCode::CoordinatorLoadInProgress),
+            Phase::Inactive => self.refuse(call, ErrorCode::NotCoordinator),
+        }
+    }
+
+    /// Advances the clock and handles the timers that are due.
+    pub fn tick(&mut self, now_ms: u64, wall_ms: i64) {
+        (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
+        while let Some(due) = self.timers.pop_due(now_ms) {
+            match due {
+                Due::Timeout(id) => self.time_out(&id),
+                Due::Completion(id) => self.complete_if_marked(&id),
+                Due::Marker(number) => self.ask_for_marker(number),
+                Due::Patience(id) => self.lose_patience(&id),
+                Due::Expiry => self.expire(),
+            }
+        }
+    }
+
+    /// Returns the next time at which [`TransactionCoordinator::tick`] has work to do.
+    #[must_use]
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.timers.next_deadline_ms()
+    }
+
+    /// Returns the pending actions in order.
+    pub fn take_actions(&mut self) -> Vec<Action<TransactionAnswer>> {
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Returns the whole committed state as records.
+    pub fn live_records(&self) -> impl Iterator<Item = Record> {
+        let known = self.transactions.iter().filter_map(|(id, known)| Some((id, known.value.as_ref()?)));
+        known.map(|(id, value)| record(id, Some(value), value.updated_ms))
+    }
+
+    pub(super) fn reply(&mut self, call: CallId, response: TransactionAnswer) {
+        self.actions.push(Action::Reply { call, response });
+    }
+
+    pub(super) fn refuse(&mut self, call: CallId, error: ErrorCode) {
+        self.reply(call, TransactionAnswer::Refused(error));
+    }
+
+    /// Whether there is capacity for another transactional id.
+    pub(super) fn has_room(&self) -> bool {
+        self.transactions.len() < IDS_MAX
+    }
+
+    /// Appends the next value of an id; `None` deletes the id. The response is sent when the record is
+    /// committed.
+    pub(super) fn begin_transition(
+        &mut self,
+        id: &Name,
+        value: Option<TransactionValue>,
+        reply: Option<(CallId, TransactionAnswer)>,
+    ) {
+        let token = AppendToken(self.next_token);
+        self.next_token += 1;
+        self.transactions.entry(id.clone()).or_default().is_moving = true;
+        let records = vec![record(id, value.as_ref(), self.wall_ms)];
+        self.in_flight.insert(token, Transition { id: id.clone(), value, reply });
+        self.actions.push(Action::Append { token, records, producer: None });
+    }
+
+    /// Handles the result of an append.
+    pub fn appended(
+        &mut self,
+        token: AppendToken,
+        result: Result<(), AppendError>,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
+        (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
+        let Some(Transition { id, value, reply }) = self.in_flight.remove(&token) else { return };
+        let Some(known) = self.transactions.get_mut(&id) else { return };
+        known.is_moving = false;
+        if let Err(error) = result {
+            // The previous state remains in effect.
+            if known.value.is_none() {
+                self.lose_patience(&id);
+                self.transactions.remove(&id);
+            }
+            if let Some((call, _)) = reply {
+                let error = ErrorCode::from_wire(error.client_error().code());
+                self.refuse(call, error);
+            }
+            let retry_ms = self.now_ms + RETRY_MS;
+            self.timers.schedule(Due::Completion(id.clone()), retry_ms);
+            return self.serve_waiting(&id);
+        }
+        if let Some((call, answer)) = reply {
+            self.reply(call, answer);
+        }
+        match value {
+            Some(value) => {
+                known_value(&mut self.transactions, &id, value);
+                self.entered(&id);
+            }
+            None => {
+                let gone = self.transactions.remove(&id);
+                for (call, _) in gone.into_iter().flat_map(|gone| gone.waiting) {
+                    self.refuse(call, ErrorCode::InvalidProducerIdMapping);
+                }
+            }
+        }
+    }
+
+    /// Runs the follow-up work after an id has entered a state.
+    fn entered(&mut self, id: &Name) {
+        self.count(id);
+        let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
+        let timeout = Due::Timeout(id.clone());
+        match value.state {
+            State::Ongoing => {
+                // The timeout starts when the first partition is added.
+                if !self.timers.is_scheduled(&timeout) {
+                    let lasts_ms = u64::try_from(value.timeout_ms).unwrap_or(0);
+                    self.timers.schedule(timeout, self.now_ms.saturating_add(lasts_ms));
+                }
+            }
+            State::PrepareCommit | State::PrepareAbort => {
+                self.timers.cancel(&timeout);
+                self.begin_markers(id);
+            }
+            State::Empty | State::CompleteCommit | State::CompleteAbort => self.timers.cancel(&timeout),
+        }
+        self.serve_waiting(id);
+    }
+
+    fn serve_waiting(&mut self, id: &Name) {
+        let Some(known) = self.transactions.get_mut(id) else { return };
+        if known.is_moving || known.value.as_ref().is_none_or(|value| value.state.is_ending()) {
+            return;
+        }
+        let waiting = std::mem::take(&mut known.waiting);
+        self.timers.cancel(&Due::Patience(id.clone()));
+        waiting.into_iter().for_each(|(call, request)| self.serve(call, request));
+    }
+
+    /// Aborts a transaction that has timed out, and bumps the producer's epoch so that its delayed requests
+    /// are rejected.
+    fn time_out(&mut self, id: &Name) {
+        let Some(known) = self.transactions.get(id) else { return };
+        if known.is_moving {
+            return self.timers.schedule(Due::Timeout(id.clone()), self.now_ms + RETRY_MS);
+        }
+        let Some(value) = known.value.as_ref().filter(|value| value.state == State::Ongoing) else { return };
+        tracing::info!(transactional_id = &**id, "aborting a transaction that has timed out");
+        let next = value.ended(false, BUMPS_FROM, None, self.wall_ms);
+        self.begin_transition(id, Some(next), None);
+    }
+
+    fn schedule_expiry(&mut self) {
+        let at_ms = self.now_ms.saturating_add(self.config.expiration_check_interval_ms);
+        self.timers.schedule(Due::Expiry, at_ms);
+    }
+
+    /// Deletes ids that were not used for `transactional.id.expiration.ms`.
+    fn expire(&mut self) {
+        let latest_ms = self.wall_ms.saturating_sub(self.config.id_expiration_ms);
+        let is_expired = |known: &Transaction| {
+            let value = known.value.as_ref().filter(|_| !known.is_moving);
+            value.is_some_and(|value| value.state.is_idle() && value.updated_ms <= latest_ms)
+        };
+        let expired = self.transactions.iter().filter(|(_, known)| is_expired(known));
+        let expired: Vec<Name> = expired.take(EXPIRED_PER_TICK_MAX).map(|(id, _)| id.clone()).collect();
+        expired.iter().for_each(|id| self.begin_transition(id, None, None));
+        match expired.len() < EXPIRED_PER_TICK_MAX {
+            true => self.schedule_expiry(),
+            false => self.timers.schedule(Due::Expiry, self.now_ms + RETRY_MS),
+        }
+    }
+
+    /// Updates the topic metadata.
+    pub fn set_topics(&mut self, topics: Arc<dyn Topics>) {
+        self.topics = topics;
+    }
+
+    /// Whether the partition's topic exists and has that partition.
+    pub(super) fn is_there(&self, partition: &TopicPartition) -> bool {
+        let topic = match partition.topic_id.is_nil() {
+            true => self.topics.topic(&partition.topic),
+            false => self.topics.topic_by_id(&partition.topic_id),
+        };
+        topic.is_some_and(|topic| topic.has_partition(partition.partition))
+    }
+
+    /// Whether the loaded records refer to topics missing from this node's metadata. These were either
+    /// deleted or are not yet known to this node.
+    #[must_use]
+    pub fn has_unknown_topics(&self) -> bool {
+        let values = self.transactions.values().filter_map(|known| known.value.as_ref());
+        let mut partitions = values.flat_map(|value| &value.partitions);
+        partitions.any(|partition| !self.is_there(partition))
+    }
+
+    /// Cancels the pending markers for the partitions of a deleted topic.
+    pub fn topic_deleted(&mut self, topic_id: Uuid, now_ms: u64, wall_ms: i64) {
+        (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
+        let of_topic = self.markers.iter().filter(|(_, missing)| missing.partition.topic_id == topic_id);
+        let gone: Vec<u64> = of_topic.map(|(number, _)| *number).collect();
+        gone.into_iter().for_each(|number| self.marker_is_there(number));
+    }
+}
+
+impl Transaction {
+    fn of(value: TransactionValue) -> Self {
+        Self { value: Some(value), ..Self::default() }
+    }
+}
+
+fn known_value(transactions: &mut BTreeMap<Name, Transaction>, id: &Name, value: TransactionValue) {
+    if let Some(known) = transactions.get_mut(id) {
+        known.value = Some(value);
+    }
+}
+
+fn record(id: &Name, value: Option<&TransactionValue>, timestamp_ms: i64) -> Record {
+    Record { key: encode_key(id), value: value.map(TransactionValue::encode), timestamp_ms }
+}

@@ -1,0 +1,172 @@
+//! Tests of the transaction coordinator with an in-memory partition log. Records are committed immediately
+//! unless a test holds them, and the tests reply to marker requests themselves.
+
+mod golden;
+mod life;
+mod tables;
+
+use std::sync::Arc;
+
+use chronik_net_codec::ErrorCode;
+
+use super::*;
+use crate::records::Record;
+use crate::tests::table;
+use crate::{Action, AppendError, AppendToken, CallId, Name};
+
+const ID: &str = "moves";
+const TIMEOUT_MS: i32 = 60_000;
+const SPARE: i64 = 5_000;
+
+/// A coordinator and its recorded outputs.
+pub(super) struct Bench {
+    pub(super) coordinator: TransactionCoordinator,
+    pub(super) log: Vec<Record>,
+    pub(super) orders: Vec<MarkerOrder>,
+    /// Whether appends are held, instead of being committed immediately.
+    pub(super) holds: bool,
+    held: Vec<(AppendToken, Vec<Record>)>,
+    answers: Vec<(CallId, TransactionAnswer)>,
+    next_call: u64,
+    pub(super) now_ms: u64,
+}
+
+pub(super) fn fresh(config: TransactionConfig) -> TransactionCoordinator {
+    TransactionCoordinator::new(config, Arc::new(table()))
+}
+
+impl Bench {
+    pub(super) fn new() -> Self {
+        let mut bench = Self {
+            coordinator: fresh(TransactionConfig::default()),
+            log: Vec::new(),
+            orders: Vec::new(),
+            holds: false,
+            held: Vec::new(),
+            answers: Vec::new(),
+            next_call: 0,
+            now_ms: 0,
+        };
+        bench.coordinator.activate(1, 0, bench.wall_ms());
+        bench
+    }
+
+    pub(super) fn wall_ms(&self) -> i64 {
+        1_700_000_000_000 + self.now_ms as i64
+    }
+
+    /// Replaces the coordinator with a new one that loads the partition log.
+    pub(super) fn fail_over(&mut self, epoch: i32) {
+        self.coordinator = fresh(TransactionConfig::default());
+        for record in &self.log {
+            self.coordinator
+                .load(&record.key, record.value.as_deref())
+                .expect("the coordinator must be able to load its own records");
+        }
+        (self.orders, self.held) = (Vec::new(), Vec::new());
+        self.coordinator.activate(epoch, self.now_ms, self.wall_ms());
+        self.act();
+    }
+
+    fn act(&mut self) {
+        loop {
+            let actions = self.coordinator.take_actions();
+            if actions.is_empty() {
+                return;
+            }
+            for action in actions {
+                match action {
+                    Action::Reply { call, response } => self.answers.push((call, response)),
+                    Action::Share(message) => {
+                        panic!("only group coordinators send share requests: {message:?}")
+                    }
+                    Action::Mark(order) => self.orders.push(order),
+                    Action::Append { token, records, .. } => self.held.push((token, records)),
+                }
+            }
+            if !self.holds {
+                self.commit();
+            }
+        }
+    }
+
+    /// Commits the held appends.
+    pub(super) fn commit(&mut self) {
+        for (token, records) in std::mem::take(&mut self.held) {
+            self.log.extend(records);
+            self.coordinator.appended(token, Ok(()), self.now_ms, self.wall_ms());
+        }
+        self.act();
+    }
+
+    /// Fails the held appends.
+    pub(super) fn refuse(&mut self, error: AppendError) {
+        for (token, _) in std::mem::take(&mut self.held) {
+            self.coordinator.appended(token, Err(error), self.now_ms, self.wall_ms());
+        }
+        self.act();
+    }
+
+    pub(super) fn send(&mut self, id: &str, question: TransactionQuestion) -> CallId {
+        self.next_call += 1;
+        let call = CallId(self.next_call);
+        let request = TransactionRequest { id: Name::from(id), question };
+        self.coordinator.handle(call, request, self.now_ms, self.wall_ms());
+        self.act();
+        call
+    }
+
+    pub(super) fn answer(&mut self, call: CallId) -> Option<TransactionAnswer> {
+        let place = self.answers.iter().position(|(answered, _)| *answered == call)?;
+        Some(self.answers.remove(place).1)
+    }
+
+    /// Sends a request and returns its response. If the request is queued, advances the clock until it is
+    /// rejected.
+    pub(super) fn ask(&mut self, question: TransactionQuestion) -> TransactionAnswer {
+        let call = self.send(ID, question);
+        if let Some(answer) = self.answer(call) {
+            return answer;
+        }
+        self.advance(1_000);
+        self.answer(call).expect("a queued request must get a response within one second")
+    }
+
+    pub(super) fn advance(&mut self, ms: u64) {
+        self.now_ms += ms;
+        self.coordinator.tick(self.now_ms, self.wall_ms());
+        self.act();
+    }
+
+    pub(super) fn init(&mut self, former: Option<ProducerEpoch>) -> TransactionAnswer {
+        self.ask(TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former, spare: Some(SPARE) })
+    }
+
+    pub(super) fn begin(&mut self, producer: ProducerEpoch, version: i16) -> TransactionAnswer {
+        let partitions = vec![("t".into(), 0), ("t".into(), 1)];
+        self.ask(TransactionQuestion::Add { producer, partitions, version })
+    }
+
+    pub(super) fn end(&mut self, producer: ProducerEpoch, commits: bool, version: i16) -> TransactionAnswer {
+        self.ask(TransactionQuestion::End { producer, commits, version, spare: Some(SPARE + 1) })
+    }
+
+    /// Replies to every pending marker request.
+    pub(super) fn mark(&mut self, error: ErrorCode) {
+        for order in std::mem::take(&mut self.orders) {
+            self.coordinator.marker_written(order.token, error, self.now_ms, self.wall_ms());
+        }
+        self.act();
+    }
+
+    pub(super) fn state(&mut self) -> State {
+        match self.ask(TransactionQuestion::Describe) {
+            TransactionAnswer::Described(view) => view.state,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+pub(super) fn of(id: i64, epoch: i16) -> ProducerEpoch {
+    ProducerEpoch { id, epoch }
+}

@@ -1,0 +1,291 @@
+//! Decides how a node without metadata (a "fresh" node) becomes part of a cluster. It either forms a new
+//! cluster with the other nodes in its peer list or joins an existing one (core/docs/safety.md, rules 8 and
+//! 18). The nodes that form a cluster are its *founders*.
+//!
+//! ```text
+//! poll every node in the peer list for its status ─▶ decide:
+//!   a member lists this node and directory as a founder  ─▶ Form  (as a voter, with the listed peer id)
+//!   a member lists this node as joining                  ─▶ Join  (no vote until the metadata log grants it)
+//!   a member does not know this node                     ─▶ Register, through that member
+//!   all peers replied recently, all are fresh, and all
+//!   agree on the peer list and on every directory id     ─▶ Form
+//!   anything else                                        ─▶ Wait or Obstructed, with the reason
+//! ```
+//! Pure; runs on shard 0 until Raft group 0 (the metadata quorum) exists there. None of this state survives a
+//! restart, and none needs to. Until group 0 is on disk, the node has made no commitment to other nodes.
+//! Afterwards, the node is a member of the cluster.
+//!
+//! Two different clusters cannot form, for the following reason. A node forms a cluster only after every node
+//! in the list has reported that it is fresh and knows the same directories. Suppose that a disk is replaced
+//! after some nodes have formed a cluster. To form another cluster with the new directory, those nodes would
+//! have to report that they are fresh and know the new directory. They cannot, because they are already
+//! members.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core_config::endpoint::Endpoint;
+use chronik_wal_format::types::{NodeId, PeerId};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::command::{MetadataReplica, uuid_text};
+use super::state::MetadataReplicas;
+
+/// Interval at which the other nodes are polled.
+pub const ASK_EVERY_MS: u64 = 200;
+
+/// Age after which a status reply is ignored, because the node's disk may have been replaced since.
+const HEARD_LATE_MS: u64 = 3_000;
+
+/// Maximum number of members learned from other nodes' replies. Larger than any cluster.
+const NAMED_MAX: usize = 64;
+
+/// The bootstrap status that a node reports to other nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hello {
+    /// The node.
+    pub node: NodeId,
+    /// The id of the node's data directory.
+    #[serde(with = "uuid_text")]
+    pub directory: Uuid,
+    /// Whether the node has metadata.
+    pub standing: Standing,
+}
+
+/// A node and its data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Founder {
+    /// The node.
+    pub node: NodeId,
+    /// The id of the node's data directory.
+    #[serde(with = "uuid_text")]
+    pub directory: Uuid,
+}
+
+/// Whether a node has metadata.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum Standing {
+    /// The node has no metadata and has never voted.
+    Fresh {
+        /// The sorted list of nodes to form a cluster with, including this node.
+        peers: Vec<NodeId>,
+        /// The peers known to be fresh, including this node, in the same order.
+        known: Vec<Founder>,
+    },
+    /// The node has a replica of the metadata Raft group.
+    Member {
+        /// The cluster's id, once it is committed.
+        cluster_id: Option<String>,
+        /// The members of the metadata quorum known to the node.
+        replicas: MetadataReplicas,
+        /// The active controller, if known.
+        leader: Option<NodeId>,
+        /// The brokers' addresses. They are included because the requesting node's configuration file may
+        /// list only one broker.
+        #[serde(default)]
+        addresses: Vec<(NodeId, Endpoint)>,
+    },
+}
+
+/// The next step of a node without metadata.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Keep polling. The reason is shown to the operator.
+    Wait(String),
+    /// Keep polling, although only the operator can fix the problem.
+    Obstructed(String),
+    /// Create Raft group 0 with this node as one of the founding voters.
+    Form {
+        /// This node's peer id.
+        peer: PeerId,
+        /// The first members of group 0.
+        founders: Vec<MetadataReplica>,
+    },
+    /// Create Raft group 0 with this node as a member that has no vote yet.
+    Join {
+        /// This node's peer id.
+        peer: PeerId,
+        /// The members of group 0.
+        replicas: MetadataReplicas,
+    },
+    /// Register with the cluster through another node.
+    Register {
+        /// The active controller, or else any member.
+        through: NodeId,
+    },
+}
+
+/// A node that has no metadata yet.
+#[derive(Clone, Debug)]
+pub struct Bootstrap {
+    node: NodeId,
+    directory: Uuid,
+    peers: Vec<NodeId>,
+    /// Cluster members learned from other nodes' replies.
+    named: BTreeSet<NodeId>,
+    /// The latest status of each other node, and when it was received.
+    heard: BTreeMap<NodeId, (u64, Hello)>,
+}
+
+impl Bootstrap {
+    /// Creates the state of a fresh node. `peers` may or may not include the node itself.
+    #[must_use]
+    pub fn new(node: NodeId, directory: Uuid, mut peers: Vec<NodeId>) -> Self {
+        peers.push(node);
+        peers.sort_unstable();
+        peers.dedup();
+        Self { node, directory, peers, named: BTreeSet::new(), heard: BTreeMap::new() }
+    }
+
+    /// Returns this node's status.
+    #[must_use]
+    pub fn hello(&self, now_ms: u64) -> Hello {
+        let mut known = vec![Founder { node: self.node, directory: self.directory }];
+        for hello in self.heard_lately(now_ms).filter(|hello| self.peers.contains(&hello.node)) {
+            if let Standing::Fresh { .. } = hello.standing {
+                known.push(Founder { node: hello.node, directory: hello.directory });
+            }
+        }
+        known.sort_unstable();
+        let standing = Standing::Fresh { peers: self.peers.clone(), known };
+        Hello { node: self.node, directory: self.directory, standing }
+    }
+
+    /// Returns the nodes to poll.
+    #[must_use]
+    pub fn others(&self) -> BTreeSet<NodeId> {
+        let all = self.peers.iter().chain(&self.named).copied();
+        all.filter(|peer| *peer != self.node).collect()
+    }
+
+    /// Records the status reported by another node.
+    pub fn heard(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
+        // Ignore a status whose node id is not the sender's.
+        if hello.node == from && from != self.node {
+            if let Standing::Member { addresses, replicas, leader, .. } = &hello.standing {
+                // Add the leader first, so that the size limit cannot exclude it. This node can register only
+                // through the leader, which its configuration file may not list.
+                let members = replicas.replicas.iter().map(|member| member.node);
+                let brokers = addresses.iter().map(|(node, _)| *node);
+                for node in leader.iter().copied().chain(members).chain(brokers) {
+                    if self.named.len() < NAMED_MAX {
+                        self.named.insert(node);
+                    }
+                }
+            }
+            self.heard.insert(from, (now_ms, hello));
+        }
+    }
+
+    fn heard_lately(&self, now_ms: u64) -> impl Iterator<Item = &Hello> {
+        let late = move |at_ms: u64| at_ms + HEARD_LATE_MS < now_ms;
+        self.heard.values().filter(move |(at_ms, _)| !late(*at_ms)).map(|(_, hello)| hello)
+    }
+
+    /// Discards the status of an unreachable node, which may come back with a different directory.
+    pub fn lost(&mut self, node: NodeId) {
+        self.heard.remove(&node);
+    }
+
+    /// Returns the next step.
+    #[must_use]
+    pub fn decide(&self, now_ms: u64) -> Decision {
+        let heard: Vec<&Hello> = self.heard_lately(now_ms).collect();
+        if let Some(other) = heard.iter().find(|hello| hello.directory == self.directory) {
+            return Decision::Obstructed(format!(
+                "node {} has a copy of this node's data directory (meta.properties has the same \
+                 directory.id): empty one of the two",
+                other.node
+            ));
+        }
+        self.as_member(&heard).unwrap_or_else(|| self.form(&heard))
+    }
+
+    /// Returns the decision based on replies from cluster members, or `None` if no member has replied.
+    fn as_member(&self, heard: &[&Hello]) -> Option<Decision> {
+        let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = heard
+            .iter()
+            .filter_map(|hello| match &hello.standing {
+                Standing::Member { cluster_id, replicas, leader, .. } => {
+                    Some((cluster_id, replicas, *leader, hello.node))
+                }
+                Standing::Fresh { .. } => None,
+            })
+            .collect();
+        let (first, ..) = members.iter().find(|(id, ..)| id.is_some()).or(members.first())?;
+        if let Some((other, _, _, node)) = members.iter().find(|(id, ..)| id.is_some() && id != first) {
+            return Some(Decision::Obstructed(format!(
+                "the configured peers belong to different clusters: {} and {} (node {node}); list the nodes \
+                 of one cluster only",
+                first.as_deref().unwrap_or("?"),
+                other.as_deref().unwrap_or("?"),
+            )));
+        }
+        let me = |replicas: &MetadataReplicas| {
+            replicas.of_node(self.node).copied().filter(|own| own.directory == self.directory)
+        };
+        for (_, replicas, ..) in &members {
+            let Some(own) = me(replicas) else { continue };
+            let founders = replicas.base();
+            return Some(match founders.contains(&own) {
+                true => Decision::Form { peer: own.peer, founders },
+                false => Decision::Join { peer: own.peer, replicas: (*replicas).clone() },
+            });
+        }
+        let reachable = |node: &NodeId| heard.iter().any(|hello| hello.node == *node);
+        let leader = members.iter().find_map(|(_, _, leader, _)| leader.filter(reachable));
+        let (_, _, _, any) = members.first()?;
+        Some(Decision::Register { through: leader.unwrap_or(*any) })
+    }
+
+    /// Forms a cluster if all nodes in the peer list have replied, are fresh and agree.
+    fn form(&self, heard: &[&Hello]) -> Decision {
+        let mut founders = vec![Founder { node: self.node, directory: self.directory }];
+        let others = || self.peers.iter().copied().filter(|peer| *peer != self.node);
+        let mut views = Vec::new();
+        for peer in others() {
+            let Some(hello) = heard.iter().find(|hello| hello.node == peer) else {
+                let silent = |peer: &NodeId| !heard.iter().any(|hello| hello.node == *peer);
+                let missing: Vec<String> = others().filter(silent).map(|peer| peer.to_string()).collect();
+                let nodes = if missing.len() == 1 { "node" } else { "nodes" };
+                let missing = missing.join(", ");
+                return Decision::Wait(format!(
+                    "the cluster is not formed yet, waiting for {nodes} {missing}"
+                ));
+            };
+            let Standing::Fresh { peers, known } = &hello.standing else {
+                unreachable!("members are handled first")
+            };
+            if *peers != self.peers {
+                return Decision::Obstructed(format!(
+                    "the peer lists differ: node {peer} has {}, this node {} has {}; give all nodes the same [[peers]]",
+                    list(peers),
+                    self.node,
+                    list(&self.peers)
+                ));
+            }
+            founders.push(Founder { node: peer, directory: hello.directory });
+            views.push(known);
+        }
+        founders.sort_unstable();
+        if views.iter().any(|known| **known != founders) {
+            return Decision::Wait(
+                "the cluster is not formed yet: its nodes are finding each other".to_owned(),
+            );
+        }
+        let member =
+            |(peer, Founder { node, directory })| MetadataReplica { node, peer: PeerId(peer), directory };
+        let founders: Vec<MetadataReplica> = (1..).zip(founders).map(member).collect();
+        let own = founders.iter().find(|founder| founder.node == self.node);
+        Decision::Form { peer: own.expect("this node is in its list").peer, founders }
+    }
+}
+
+fn list(peers: &[NodeId]) -> String {
+    let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
+    format!("[{}]", peers.join(", "))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,234 @@
+//! Feature levels. They control which formats the cluster may write, depending on what every node can read,
+//! and which protocols clients use.
+//!
+//! A chronik-specific feature is allowed (level 1) once every broker has been seen running a version that
+//! supports it. It is revoked if an older broker joins. Level 2 records that the feature has been used, and
+//! from then on older nodes are rejected.
+//!
+//! `transaction.version` and the features for consumer, share and streams groups are Kafka's own and are
+//! visible to clients. Administrators change them with UpdateFeatures.
+
+use chronik_core_coordinator::modern::Kind;
+use chronik_net_codec::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use chronik_net_codec::messages::update_features_response::{UpdatableFeatureResult, UpdateFeaturesResponse};
+use chronik_net_codec::peer_protocol::{
+    COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
+};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::protocol::StrBytes;
+
+use super::{AdminResponse, Controller, Plan, PlanContext, is_write_caching};
+use crate::command::{
+    COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, LARGE_BATCHES,
+    SECURITY, SECURITY_USED, TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED,
+    WRITE_CACHING, WRITE_CACHING_USED,
+};
+use crate::names::{SHARE_STATE, TRANSACTION_STATE};
+
+/// Kafka's upgrade type code for an upgrade; 2 and 3 are downgrades.
+const UPGRADE: i8 = 1;
+const UNSAFE_DOWNGRADE: i8 = 3;
+/// Last UpdateFeatures version whose response has an entry per feature.
+const ROWS_TO: i16 = 1;
+
+impl Controller {
+    /// Revokes the unused features that an older broker does not support. `version` is that broker's peer
+    /// protocol version.
+    pub fn plan_fewer_features(&mut self, version: u16) -> Plan<()> {
+        let mut commands = Vec::new();
+        if version < COMPACTION_FROM && self.speculative.feature_level(COMPACTION) == 1 {
+            commands.push(set(COMPACTION, 0));
+        }
+        if version < SECURITY_FROM && self.speculative.feature_level(SECURITY) == 1 {
+            commands.push(set(SECURITY, 0));
+        }
+        if version < TRANSACTIONS_FROM && self.speculative.feature_level(TRANSACTIONS) == 1 {
+            commands.push(set(TRANSACTIONS, 0));
+            commands.extend(self.change_public(TRANSACTION_VERSION, 0));
+        }
+        if version < GROUPS_FROM && self.speculative.feature_level(GROUPS) == 1 {
+            commands.extend(self.allow_groups(0));
+        }
+        if version < WRITE_CACHING_FROM && self.speculative.feature_level(WRITE_CACHING) == 1 {
+            commands.push(set(WRITE_CACHING, 0));
+        }
+        self.finish(commands, (), Vec::new())
+    }
+
+    /// Enables the features that all brokers support. `version` is the lowest peer protocol version among
+    /// them and is at least [`GROUPS_FROM`]. `compacts_all` is whether topics without their own cleanup
+    /// policy are compacted.
+    pub fn plan_features(&mut self, version: u16, compacts_all: bool) -> Plan<()> {
+        let caching = i16::from(version >= WRITE_CACHING_FROM);
+        let compaction = if compacts_all { COMPACTION_USED } else { 1 };
+        let levels = [(LARGE_BATCHES, 1), (COMPACTION, compaction), (SECURITY, 1), (WRITE_CACHING, caching)];
+        let missing =
+            levels.into_iter().filter(|(name, level)| self.speculative.feature_level(name) < *level);
+        let mut commands: Vec<Command> = missing.map(|(name, level)| set(name, level)).collect();
+        if self.speculative.feature_level(TRANSACTIONS) == 0 {
+            commands.push(set(TRANSACTIONS, 1));
+            commands.extend(self.change_public(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX));
+        }
+        if self.speculative.feature_level(GROUPS) == 0 {
+            commands.extend(self.allow_groups(1));
+        }
+        self.finish(commands, (), Vec::new())
+    }
+
+    fn allow_groups(&self, level: i16) -> impl Iterator<Item = Command> {
+        Kind::ALL
+            .into_iter()
+            .flat_map(move |kind| self.change_public(kind.feature(), level))
+            .chain([set(GROUPS, level)])
+    }
+
+    /// Marks the groups feature as used, before the first consumer, share or streams group is created.
+    pub fn plan_use_of_groups(&mut self) -> Plan<()> {
+        let mark = (self.speculative.feature_level(GROUPS) > 0).then(|| set(GROUPS, GROUPS_USED));
+        self.finish(mark.into_iter().collect(), (), Vec::new())
+    }
+
+    /// Plans UpdateFeatures, versions 0 to 2. The updates are applied atomically.
+    pub fn plan_feature_updates(
+        &mut self,
+        request: &UpdateFeaturesRequest,
+        version: i16,
+        context: &PlanContext<'_>,
+    ) -> Plan<UpdateFeaturesResponse> {
+        let mut commands = Vec::new();
+        for update in &request.feature_updates {
+            match self.judge_update(update, version) {
+                Ok(()) => commands.extend(self.change_public(&update.feature, update.max_version_level)),
+                Err(why) => {
+                    let why = format!(
+                        "The update failed for all features since the following feature had an error: Invalid update \
+                         version {} for feature {}. {why}",
+                        update.max_version_level, &*update.feature
+                    );
+                    let response = UpdateFeaturesResponse::default()
+                        .with_error_code(ResponseError::InvalidUpdateVersion.code())
+                        .with_error_message(Some(StrBytes::from_string(why)));
+                    return self.finish(Vec::new(), response, Vec::new());
+                }
+            }
+        }
+        if request.validate_only {
+            commands.clear();
+        }
+        let row = |update: &FeatureUpdateKey| {
+            UpdatableFeatureResult::default().with_feature(update.feature.clone()).with_error_message(None)
+        };
+        let mut response = UpdateFeaturesResponse::default().with_error_message(None);
+        if version <= ROWS_TO {
+            response.results = request.feature_updates.iter().map(row).collect();
+        }
+        self.finish_request(commands, response, Vec::new(), context.request)
+    }
+
+    fn judge_update(&self, update: &FeatureUpdateKey, version: i16) -> Result<(), String> {
+        let upgrade_type = match version {
+            0 if update.allow_downgrade => UPGRADE + 1,
+            0 => UPGRADE,
+            _ => update.upgrade_type,
+        };
+        let (level, is_upgrade) = (update.max_version_level, upgrade_type == UPGRADE);
+        if !(UPGRADE..=UNSAFE_DOWNGRADE).contains(&upgrade_type) {
+            return Err("The controller does not support the given upgrade type.".to_owned());
+        }
+        if level < 0 {
+            return Err("A feature version cannot be less than 0.".to_owned());
+        }
+        let (allowed_by, most) = match &*update.feature {
+            TRANSACTION_VERSION => (TRANSACTIONS, TRANSACTION_VERSION_MAX),
+            name if Kind::ALL.iter().any(|kind| kind.feature() == name) => (GROUPS, 1),
+            _ => return Err("The cluster does not support this feature.".to_owned()),
+        };
+        if self.speculative.feature_level(allowed_by) == 0 {
+            return Err(
+                "The feature can be changed once every node of the cluster has been upgraded and is up."
+                    .to_owned(),
+            );
+        }
+        if level > most {
+            return Err(format!("The cluster only supports versions 0-{most}."));
+        }
+        let current = self.speculative.feature_level(&update.feature);
+        if level < current && is_upgrade {
+            return Err("Can't downgrade the version of this feature without setting the upgrade type to either safe or \
+                        unsafe downgrade."
+                .to_owned());
+        }
+        if level > current && !is_upgrade {
+            return Err("Can't downgrade to a newer version.".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Sets a client-visible feature and increments the features epoch, because clients use the response with
+    /// the highest epoch.
+    fn change_public(&self, name: &str, level: i16) -> Vec<Command> {
+        if self.speculative.feature_level(name) == level {
+            return Vec::new();
+        }
+        let epoch = self.speculative.feature_level(FEATURES_EPOCH).saturating_add(1);
+        vec![set(name, level), set(FEATURES_EPOCH, epoch)]
+    }
+}
+
+/// Returns additional commands that mark a feature as used if `commands` need that feature.
+pub(super) fn marks_of_use(controller: &Controller, commands: &[Command]) -> Vec<Command> {
+    let level = |name| controller.speculative.feature_level(name);
+    let makes_transactions =
+        |command: &Command| matches!(command, Command::CreateTopic { name, .. } if name == TRANSACTION_STATE);
+    let is_of_security = |command: &Command| {
+        matches!(
+            command,
+            Command::ChangeAcls { .. }
+                | Command::SetCredential { .. }
+                | Command::ChangeQuotas { .. }
+                | Command::ChangeTokens { .. }
+        )
+    };
+    let is_of_groups = |command: &Command| match command {
+        Command::CreateTopic { name, .. } => name == SHARE_STATE,
+        other => matches!(other, Command::ChangeConfigs { scope: ConfigScope::Group(_), .. }),
+    };
+    let sets_caching = |command: &Command| match command {
+        Command::CreateTopic { configs, .. } => configs.keys().any(|name| is_write_caching(name)),
+        Command::ChangeConfigs { changes, .. } => {
+            changes.iter().any(|(name, value)| is_write_caching(name) && value.is_some())
+        }
+        _ => false,
+    };
+    let mut marks = Vec::new();
+    if level(WRITE_CACHING) < WRITE_CACHING_USED && commands.iter().any(sets_caching) {
+        marks.push(set(WRITE_CACHING, WRITE_CACHING_USED));
+    }
+    if level(GROUPS) < GROUPS_USED && commands.iter().any(is_of_groups) {
+        marks.push(set(GROUPS, GROUPS_USED));
+    }
+    if level(SECURITY) < SECURITY_USED && commands.iter().any(is_of_security) {
+        marks.push(set(SECURITY, SECURITY_USED));
+    }
+    if level(COMPACTION) < COMPACTION_USED && commands.iter().any(super::compacts) {
+        marks.push(set(COMPACTION, COMPACTION_USED));
+    }
+    if level(TRANSACTIONS) < TRANSACTIONS_USED && commands.iter().any(makes_transactions) {
+        marks.push(set(TRANSACTIONS, TRANSACTIONS_USED));
+    }
+    marks
+}
+
+fn set(name: &str, level: i16) -> Command {
+    Command::SetFeature { name: name.to_owned(), level }
+}
+
+impl AdminResponse for UpdateFeaturesResponse {
+    fn fail(&mut self, code: ResponseError) {
+        if self.error_code == 0 {
+            self.error_code = code.code();
+            self.error_message = Some(StrBytes::from_string(code.to_string()));
+            self.results.clear();
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Replica changes that are not requested by clients: completing reassignments reported by leaders, replacing
+//! replicas that lost their log, and adding replicas to internal topics as the cluster grows.
+//! Client-requested changes are in `reassign/mod.rs`.
+
+use std::collections::BTreeSet;
+
+use chronik_wal_format::types::{NodeId, PeerId};
+use uuid::Uuid;
+
+use super::{Controller, Plan};
+use crate::command::{Command, Replica};
+use crate::names::{CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
+use crate::placement::{Candidate, ring};
+use crate::requests::Reached;
+use crate::snapshot::Snapshot;
+use crate::state::{MetadataReplicas, Partition, same_members};
+
+/// Maximum number of internal topic partitions that gain replicas at a time. The next partitions start only
+/// after these have been copied to their new replicas.
+const GROWING_MAX: usize = 10;
+
+impl Controller {
+    /// Completes a partition's reassignment after its leader has reached this Raft membership. Ignored if the
+    /// assignment has changed since.
+    pub fn plan_completed_placement(&mut self, topic: &Uuid, number: i32, reached: &Reached) -> Plan<()> {
+        let partition = self.speculative.partition(topic, number);
+        let is_so = |partition: &Partition| {
+            let going = reached.going.as_ref().is_none_or(|going| same_members(going, &partition.removing));
+            partition.is_reassigning() && going && same_members(&reached.replicas, &partition.target())
+        };
+        let mut commands = Vec::new();
+        if partition.is_some_and(is_so) {
+            let (id, partition, replicas, index) = (*topic, number, reached.replicas.clone(), reached.index);
+            commands.push(Command::CompletePlacement { id, partition, replicas, index });
+        }
+        self.finish(commands, (), Vec::new())
+    }
+
+    /// Completes a membership change of the metadata quorum after Raft has reached the target. Ignored if the
+    /// target has changed since.
+    pub fn plan_completed_metadata_placement(&mut self, placed: &MetadataReplicas) -> Plan<()> {
+        let members = self.speculative.metadata_replicas();
+        let mut commands = Vec::new();
+        if !members.is_complete() && **members == *placed {
+            commands.push(Command::CompleteMetadataPlacement { replicas: members.target() });
+        }
+        self.finish(commands, (), Vec::new())
+    }
+
+    /// Replaces a replica that lost part of its log with a new replica on the same node. Does nothing if the
+    /// partition has no other replica to copy the log from.
+    pub fn plan_renewal(&mut self, topic: &Uuid, number: i32, lost: Replica) -> Plan<()> {
+        let target = self.speculative.partition(topic, number).map(Partition::target);
+        let mut commands = Vec::new();
+        if let Some(mut replicas) = target.filter(|target| target.len() > 1 && target.contains(&lost)) {
+            let (_, peer) = self.speculative.next_ids();
+            for replica in replicas.iter_mut().filter(|replica| **replica == lost) {
+                replica.peer = peer;
+            }
+            commands.push(Command::PlaceReplicas { id: *topic, partition: number, replicas });
+        }
+        self.finish(commands, (), Vec::new())
+    }
+
+    /// Adds replicas to internal topics that were created when there were fewer brokers, a few partitions at
+    /// a time. The plan is empty if there is nothing to do or earlier additions are still in progress.
+    /// Draining brokers are skipped, because adding replicas would undo the drain.
+    pub fn plan_growth(&mut self, snapshot: &Snapshot) -> Plan<()> {
+        let candidates = candidates(self, snapshot);
+        let ring = ring(&candidates);
+        let mut commands = Vec::new();
+        let (_, PeerId(mut peer)) = self.speculative.next_ids();
+        let internal: Vec<_> = [CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE]
+            .iter()
+            .filter_map(|name| self.speculative.topic(name))
+            .collect();
+        if internal.iter().flat_map(|topic| &topic.partitions).any(Partition::is_reassigning) {
+            return self.finish(Vec::new(), (), Vec::new());
+        }
+        for topic in internal {
+            let wanted = internal_replicas(snapshot, &topic.name, self.speculative.brokers().len());
+            for (number, partition) in (0i32..).zip(&topic.partitions) {
+                let missing = wanted.min(ring.len()).saturating_sub(partition.replicas.len());
+                if missing == 0 || commands.len() >= GROWING_MAX {
+                    continue;
+                }
+                let mut replicas = partition.replicas.to_vec();
+                let here: BTreeSet<NodeId> = replicas.iter().map(|replica| replica.node).collect();
+                let order = ring.iter().cycle().skip(number as usize).take(ring.len());
+                for node in
+                    order.map(|candidate| candidate.node).filter(|node| !here.contains(node)).take(missing)
+                {
+                    replicas.push(Replica { node, peer: PeerId(peer) });
+                    peer += 1;
+                }
+                commands.push(Command::PlaceReplicas { id: topic.id, partition: number, replicas });
+            }
+        }
+        self.finish(commands, (), Vec::new())
+    }
+}
+
+fn candidates(controller: &Controller, snapshot: &Snapshot) -> Vec<Candidate> {
+    let (brokers, draining) = (controller.speculative.brokers().iter(), controller.speculative.draining());
+    let live = brokers.filter(|(node, _)| !snapshot.fenced.contains(node) && !draining.contains(node));
+    live.map(|(node, broker)| Candidate { node: *node, rack: broker.rack.clone() }).collect()
+}
+
+/// Returns the replication factor for an internal topic: the configured value, capped at the number of
+/// brokers.
+pub(super) fn internal_replicas(snapshot: &Snapshot, topic: &str, brokers: usize) -> usize {
+    let configured = match topic {
+        SHARE_STATE => snapshot.config.share_coordinator_state_topic_replication_factor,
+        TRANSACTION_STATE => snapshot.config.transaction_state_log_replication_factor,
+        _ => snapshot.config.offsets_topic_replication_factor,
+    };
+    let configured = usize::try_from(configured).unwrap_or(1);
+    configured.clamp(1, brokers.max(1))
+}

@@ -1,0 +1,197 @@
+//! Assigns brokers, Raft group ids and peer ids to new partitions, and reports Kafka's errors. Pure; part of
+//! the controller.
+//!
+//! `metadata/placement` makes the choices. This module determines which brokers are eligible, and caches the
+//! cluster's [`Load`] between requests so that a creation does not recount all partitions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chronik_core_config::layers::Source;
+use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId};
+use kafka_protocol::error::ResponseError;
+
+use super::{Controller, RowError};
+use crate::command::{Command, PartitionPlacement, Replica};
+use crate::placement::{Assigner, Candidate, Load, ring};
+use crate::snapshot::Snapshot;
+use crate::state::{MetadataState, Topic};
+
+/// The metadata state and load after applying the commands planned so far for one request.
+pub(super) struct Draft {
+    pub(super) state: MetadataState,
+    load: Arc<Load>,
+}
+
+impl Draft {
+    /// Applies a command that creates partitions.
+    pub(super) fn apply(&mut self, command: &Command) {
+        let applied = self.state.apply(command);
+        assert!(applied.is_ok(), "planned conflicting partitions: {applied:?}");
+        count_created(&mut self.load, command);
+    }
+
+    /// Whether a broker is drained, meaning that it is marked as draining and has no replicas. The mark alone
+    /// is not enough, because earlier versions set it whenever the replication factor of any topic was
+    /// lowered.
+    fn is_drained(&self, node: NodeId) -> bool {
+        self.state.draining().contains(&node) && self.load.is_empty_on(node)
+    }
+
+    /// Returns the brokers that may receive new partitions, whether or not they are reachable.
+    pub(super) fn eligible(&self) -> impl Iterator<Item = Candidate> {
+        let brokers = self.state.brokers().iter().filter(|(node, _)| !self.is_drained(**node));
+        brokers.map(|(node, broker)| Candidate { node: *node, rack: broker.rack.clone() })
+    }
+
+    /// Returns `default.replication.factor`. If it is not set explicitly, it is capped at the number of
+    /// brokers that are not drained.
+    pub(super) fn default_replication_factor(&self, snapshot: &Snapshot) -> i16 {
+        let factor = snapshot.config.default_replication_factor;
+        let drained = self.state.brokers().len() - self.eligible().count();
+        let chain = || snapshot.layers.chain("default.replication.factor");
+        if drained == 0 || chain().iter().any(|value| value.source != Source::Default) {
+            return factor;
+        }
+        let left = snapshot.layers.members.saturating_sub(drained).max(1);
+        factor.min(i16::try_from(left).unwrap_or(i16::MAX))
+    }
+}
+
+fn count_created(load: &mut Arc<Load>, command: &Command) {
+    if let Command::CreateTopic { partitions, .. } | Command::AddPartitions { partitions, .. } = command {
+        let load = Arc::make_mut(load);
+        partitions.iter().for_each(|partition| load.add(partition.group, &partition.replicas));
+    }
+}
+
+impl Controller {
+    /// Returns a copy of the planned state, for a request that creates partitions.
+    pub(super) fn draft(&mut self, snapshot: &Snapshot) -> Draft {
+        let state = self.speculative.clone();
+        let shard_counts = || state.brokers().keys().map(|node| (*node, snapshot.shard_count_of(*node)));
+        self.load.take_if(|load| !load.shard_counts().eq(shard_counts()));
+        let load = self.load.get_or_insert_with(|| {
+            let mut load = Load::new(shard_counts());
+            let partitions = state.topics().values().flat_map(|topic| &topic.partitions);
+            partitions.for_each(|partition| load.add(partition.group, &partition.target()));
+            Arc::new(load)
+        });
+        Draft { load: Arc::clone(load), state }
+    }
+
+    /// Updates the cached load for a planned command.
+    pub(super) fn update_load(&mut self, command: &Command) {
+        if matches!(command, Command::DeleteTopic { .. } | Command::PlaceReplicas { .. }) {
+            self.load = None;
+        }
+        if let Some(load) = &mut self.load {
+            count_created(load, command);
+        }
+    }
+}
+
+/// Assigns the new partitions of one topic.
+pub(super) struct Placer<'a> {
+    draft: &'a Draft,
+    snapshot: &'a Snapshot,
+    assigner: Assigner,
+    next_group: RaftGroupId,
+    next_peer: PeerId,
+}
+
+impl<'a> Placer<'a> {
+    /// Creates a placer for a new topic, or for an existing topic that gets more partitions.
+    pub(super) fn new(draft: &'a Draft, snapshot: &'a Snapshot, topic: Option<&Topic>) -> Self {
+        let (next_group, next_peer) = draft.state.next_ids();
+        let existing = topic.into_iter().flat_map(|topic| &topic.partitions);
+        let existing = existing.map(|partition| (partition.group, &*partition.replicas));
+        let assigner = Assigner::new(Load::clone(&draft.load), existing, snapshot.node);
+        Self { draft, snapshot, assigner, next_group, next_peer }
+    }
+
+    /// Assigns `count` partitions to the least loaded brokers.
+    pub(super) fn automatic(
+        &mut self,
+        count: usize,
+        replication_factor: usize,
+    ) -> Result<Vec<PartitionPlacement>, RowError> {
+        let (away, live): (Vec<_>, Vec<_>) =
+            self.draft.eligible().partition(|candidate| self.snapshot.fenced.contains(&candidate.node));
+        let (live, away) = (ring(&live), ring(&away));
+        let mut partitions = Vec::with_capacity(count);
+        for _ in 0..count {
+            // As in Kafka, topics can be created while one of three brokers is down. Each partition still
+            // needs a live quorum.
+            let nodes = self.assigner.brokers(&live, &away, replication_factor);
+            let nodes = nodes.filter(|_| live.len() > replication_factor / 2);
+            let nodes = nodes.ok_or_else(|| self.too_few_brokers(replication_factor, live.len()))?;
+            partitions.push(self.number(&nodes));
+        }
+        Ok(partitions)
+    }
+
+    fn too_few_brokers(&self, replication_factor: usize, brokers: usize) -> RowError {
+        let mut message = format!(
+            "Unable to replicate the partition {replication_factor} time(s): The target replication factor of \
+             {replication_factor} cannot be reached because only {brokers} broker(s) are registered."
+        );
+        for node in self.draft.state.draining().iter().filter(|node| self.draft.is_drained(**node)) {
+            message += &format!(" Broker {node} is drained; `cluster add {node}` makes it eligible again.");
+        }
+        RowError::new(ResponseError::InvalidReplicationFactor, message)
+    }
+
+    /// Assigns a partition to the brokers listed in the request. `expected` is the replica count of the
+    /// topic's other partitions.
+    pub(super) fn manual(
+        &mut self,
+        partition: i32,
+        nodes: &[NodeId],
+        expected: Option<usize>,
+    ) -> Result<PartitionPlacement, RowError> {
+        let refuse = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
+        if nodes.is_empty() {
+            return refuse("The manual partition assignment includes an empty replica list.".to_owned());
+        }
+        let mut seen = BTreeSet::new();
+        for node in nodes {
+            if !self.draft.state.brokers().contains_key(node) {
+                return refuse(format!(
+                    "The manual partition assignment includes broker {node}, but no such broker is registered."
+                ));
+            }
+            if !seen.insert(node) {
+                return refuse(format!(
+                    "The manual partition assignment includes the broker {node} more than once."
+                ));
+            }
+        }
+        if let Some(expected) = expected.filter(|expected| *expected != nodes.len()) {
+            return refuse(format!(
+                "The manual partition assignment includes a partition with {} replica(s), but this is not consistent \
+                 with previous partitions, which have {expected} replica(s).",
+                nodes.len()
+            ));
+        }
+        if nodes.iter().all(|node| self.snapshot.fenced.contains(node)) {
+            return refuse(format!(
+                "All brokers specified in the manual partition assignment for partition {partition} are fenced or in \
+                 controlled shutdown."
+            ));
+        }
+        Ok(self.number(nodes))
+    }
+
+    fn number(&mut self, nodes: &[NodeId]) -> PartitionPlacement {
+        let group = self.assigner.group(nodes, self.next_group);
+        let replica = |(node, peer): (&NodeId, u64)| Replica { node: *node, peer: PeerId(peer) };
+        let replicas: Vec<Replica> = nodes.iter().zip(self.next_peer.0..).map(replica).collect();
+        self.next_group = RaftGroupId(group.0 + 1);
+        self.next_peer = PeerId(self.next_peer.0 + nodes.len() as u64);
+        self.assigner.add(group, &replicas);
+        // In a manual assignment, the preferred leader may be a broker that is down.
+        let first_up = nodes.iter().copied().find(|node| !self.snapshot.fenced.contains(node));
+        PartitionPlacement { group, replicas, first_leader: first_up.filter(|node| *node != nodes[0]) }
+    }
+}

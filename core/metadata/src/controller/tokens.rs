@@ -1,0 +1,73 @@
+//! Plans the creation, renewal and expiry of delegation tokens.
+//!
+//! Timestamps come from the node that received the client's request. An expired token remains stored until
+//! the next token is created, but cannot be used to authenticate.
+
+use chronik_security::sasl::delegation::Token;
+use kafka_protocol::error::ResponseError;
+
+use super::{Controller, Plan, PlanContext, RowError};
+use crate::command::Command;
+use crate::security::TokenChange;
+
+/// Maximum number of tokens in a cluster. Every node keeps all of them in memory.
+const TOKENS_MAX: usize = 20_000;
+/// Maximum number of tokens requested by one user. Creating a token needs no permission, so one user must not
+/// be able to exhaust the cluster limit.
+const TOKENS_OF_USER_MAX: usize = 2_000;
+
+impl Controller {
+    /// Plans CreateDelegationToken, RenewDelegationToken and ExpireDelegationToken.
+    pub fn plan_token(
+        &mut self,
+        change: &TokenChange,
+        context: &PlanContext<'_>,
+    ) -> Plan<Result<(), RowError>> {
+        if self.is_retry(context) {
+            return self.finish(Vec::new(), Ok(()), Vec::new());
+        }
+        match self.allow_security().and_then(|()| self.judge_token(change)) {
+            Ok(command) => self.finish_request(vec![command], Ok(()), Vec::new(), context.request),
+            Err(refusal) => self.finish(Vec::new(), Err(refusal), Vec::new()),
+        }
+    }
+
+    fn judge_token(&self, change: &TokenChange) -> Result<Command, RowError> {
+        let (fingerprint, user, now_ms, after_ms) = match change {
+            TokenChange::Issue { token } => return self.judge_new_token(token),
+            TokenChange::End { fingerprint, user, now_ms, after_ms } => {
+                (fingerprint, user, *now_ms, *after_ms)
+            }
+        };
+        let refusal = |code: ResponseError| RowError::new(code, code.to_string());
+        let token = self.speculative.security().token_by(fingerprint);
+        let mut token = token.cloned().ok_or_else(|| refusal(ResponseError::DelegationTokenNotFound))?;
+        if !token.grant.is_kept_by(user) {
+            return Err(refusal(ResponseError::DelegationTokenOwnerMismatch));
+        }
+        let Some(after_ms) = after_ms else {
+            return Ok(Command::ChangeTokens { removed: vec![token.id], stored: None });
+        };
+        if token.grant.expires_at_ms < now_ms {
+            return Err(refusal(ResponseError::DelegationTokenExpired));
+        }
+        token.grant.expires_at_ms = now_ms.saturating_add(after_ms).min(token.grant.expires_at_ms_max);
+        Ok(Command::ChangeTokens { removed: Vec::new(), stored: Some(Box::new(token)) })
+    }
+
+    fn judge_new_token(&self, new: &Token) -> Result<Command, RowError> {
+        let all = self.speculative.security().tokens.values();
+        let (ended, good): (Vec<_>, Vec<_>) =
+            all.partition(|token| token.grant.expires_at_ms < new.grant.issued_at_ms);
+        let own = good.iter().filter(|token| token.grant.requester == new.grant.requester).count();
+        if good.len() >= TOKENS_MAX || own >= TOKENS_OF_USER_MAX {
+            let why = format!(
+                "the limit of {TOKENS_MAX} tokens per cluster or {TOKENS_OF_USER_MAX} per requesting \
+                     user has been reached"
+            );
+            return Err(RowError::new(ResponseError::PolicyViolation, why));
+        }
+        let removed = ended.into_iter().map(|token| token.id.clone()).collect();
+        Ok(Command::ChangeTokens { removed, stored: Some(Box::new(new.clone())) })
+    }
+}

@@ -1,0 +1,488 @@
+//! Encodes the requests and replies that shard 0 of one node exchanges with shard 0 of another node. They are
+//! the bodies of `PeerMessage::Ask` and `::Answer`.
+//!
+//! Layout: the header length (u32, little-endian), the header in JSON, and optionally a message in Kafka's
+//! encoding, whose API key and version are in the header. The header also contains the version of this
+//! format, and a newer version is rejected (core/docs/safety.md, rule 25). Pure.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use chronik_core_config::endpoint::Endpoint;
+use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
+use kafka_protocol::ResponseError;
+use kafka_protocol::protocol::{Decodable, Encodable};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::bootstrap::Hello;
+use super::command::{Replica, RequestId, uuid_text};
+use super::requests::{ControllerReply, ControllerRequest, Mutator, Reached};
+use super::security::{PasswordChange, TokenChange, UserResult};
+use super::state::Broker;
+
+/// The format version that this build writes, and the newest version that it reads.
+const FORMAT_VERSION: u32 = 1;
+
+/// An error decoding a message body.
+#[derive(Debug, thiserror::Error)]
+pub enum ForwardError {
+    /// The body is truncated.
+    #[error("the body ends within its header")]
+    Short,
+    /// Written by a newer chronik.
+    #[error(
+        "the message body has version {0}, but this chronik reads only versions up to {FORMAT_VERSION}: \
+         upgrade this node"
+    )]
+    Newer(u32),
+    /// The header is invalid.
+    #[error("the header cannot be decoded: {0}")]
+    Head(#[from] serde_json::Error),
+    /// The Kafka message after the header is invalid.
+    #[error("the message with API key {key}, version {version} cannot be decoded: {why}")]
+    Message {
+        /// The message's API key.
+        key: i16,
+        /// The message's version.
+        version: i16,
+        /// The cause.
+        why: String,
+    },
+}
+
+/// A request to another node's shard 0.
+#[derive(Clone, Debug)]
+pub enum Ask {
+    /// Requests the node's bootstrap status. Sent by nodes that have no metadata yet.
+    Hello {
+        /// The sender's address, which the receiver may not know.
+        raft: Option<Endpoint>,
+    },
+    /// Requests the last index of the node's metadata log.
+    LogEnd,
+    /// Requests leadership transfers. The receiver transfers each listed Raft group that it currently leads.
+    /// There is no reply.
+    Transfer {
+        /// The Raft groups, each with its intended leader.
+        transfers: Vec<(RaftGroupId, NodeId)>,
+    },
+    /// A request to the active controller.
+    Request {
+        /// Distinguishes a retry from a new request.
+        id: RequestId,
+        /// Time that the sender waits for the reply.
+        timeout_ms: u32,
+        /// The request.
+        request: ControllerRequest,
+    },
+}
+
+/// The reply to an [`Ask`].
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// The replying node's bootstrap status.
+    Hello(Hello),
+    /// The end of the replying node's metadata log.
+    LogEnd {
+        /// The peer id of the node's replica.
+        peer: PeerId,
+        /// Index of the last entry, whether or not it is committed.
+        end: RaftIndex,
+    },
+    /// The request has a final result: it either succeeded or was rejected.
+    Done {
+        /// The last index of the metadata log when the request completed. The requesting node waits until it
+        /// has applied this index, so that it reads its own writes.
+        index: RaftIndex,
+        /// The controller's reply.
+        reply: ControllerReply,
+    },
+    /// This node is not the active controller. Retry at `leader`, or later if there is none.
+    NotController {
+        /// The active controller, if known.
+        leader: Option<NodeId>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Head<T> {
+    version: u32,
+    #[serde(flatten)]
+    head: T,
+}
+
+#[derive(Deserialize)]
+struct VersionIn {
+    version: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum AskHead {
+    Hello {
+        raft: Option<Endpoint>,
+    },
+    LogEnd,
+    Transfer {
+        transfers: Vec<(RaftGroupId, NodeId)>,
+    },
+    Request {
+        id: RequestId,
+        timeout_ms: u32,
+        request: RequestHead,
+        /// The client whose quota applies. Older nodes neither write nor read this field, so they apply no
+        /// quota.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        mutator: Option<Mutator>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum AnswerHead {
+    Hello { hello: Hello },
+    LogEnd { peer: PeerId, end: RaftIndex },
+    Done { index: RaftIndex, reply: ReplyHead },
+    NotController { leader: Option<NodeId> },
+}
+
+/// A request without the part that is in Kafka's encoding.
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+enum RequestHead {
+    Kafka {
+        key: i16,
+        api_version: i16,
+    },
+    AlterPasswords {
+        changes: Vec<PasswordChange>,
+    },
+    AlterToken {
+        change: TokenChange,
+    },
+    UseGroups,
+    AutoCreate {
+        names: Vec<String>,
+    },
+    ProducerIds {
+        node: NodeId,
+    },
+    Register {
+        node: NodeId,
+        broker: Box<Broker>,
+    },
+    CompletePlacement {
+        #[serde(with = "uuid_text")]
+        topic: Uuid,
+        partition: i32,
+        #[serde(flatten)]
+        reached: Reached,
+    },
+    RenewReplica {
+        #[serde(with = "uuid_text")]
+        topic: Uuid,
+        partition: i32,
+        replica: Replica,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+enum ReplyHead {
+    Kafka { key: i16, api_version: i16 },
+    AlterPasswords { results: Vec<UserResult> },
+    AutoCreate { failed: Vec<(String, i16)> },
+    Done,
+    Refused { code: i16, why: String },
+    NotController,
+}
+
+const CREATE_TOPICS: (i16, i16) = (19, 7);
+const DELETE_TOPICS: i16 = 20;
+const DELETE_TOPICS_VERSIONS: (i16, i16) = (1, 6);
+const CREATE_PARTITIONS: (i16, i16) = (37, 3);
+const ALTER_CONFIGS: (i16, i16) = (33, 2);
+const INCREMENTAL_ALTER_CONFIGS: (i16, i16) = (44, 1);
+const ALTER_PARTITION_REASSIGNMENTS: (i16, i16) = (45, 1);
+const UNREGISTER_BROKER: (i16, i16) = (64, 0);
+const ADD_RAFT_VOTER: (i16, i16) = (80, 0);
+const REMOVE_RAFT_VOTER: (i16, i16) = (81, 0);
+const DESCRIBE_QUORUM: (i16, i16) = (55, 2);
+const UPDATE_FEATURES: i16 = 57;
+const UPDATE_FEATURES_VERSIONS: (i16, i16) = (0, 2);
+const CREATE_ACLS: (i16, i16) = (30, 3);
+const DELETE_ACLS: (i16, i16) = (31, 3);
+const ALTER_CLIENT_QUOTAS: (i16, i16) = (49, 1);
+
+/// Encodes a request.
+#[must_use]
+pub fn encode_ask(ask: &Ask) -> Bytes {
+    let mut message = BytesMut::new();
+    let head = match ask {
+        Ask::Hello { raft } => AskHead::Hello { raft: raft.clone() },
+        Ask::LogEnd => AskHead::LogEnd,
+        Ask::Transfer { transfers } => AskHead::Transfer { transfers: transfers.clone() },
+        Ask::Request { id, timeout_ms, request } => AskHead::Request {
+            id: *id,
+            timeout_ms: *timeout_ms,
+            request: request_head(request, &mut message),
+            mutator: request.parts().0.cloned(),
+        },
+    };
+    body(head, &message)
+}
+
+/// Decodes a request written by [`encode_ask`].
+///
+/// # Errors
+/// See [`ForwardError`].
+pub fn decode_ask(bytes: &Bytes) -> Result<Ask, ForwardError> {
+    let (head, mut message) = split(bytes)?;
+    Ok(match head {
+        AskHead::Hello { raft } => Ask::Hello { raft },
+        AskHead::LogEnd => Ask::LogEnd,
+        AskHead::Transfer { transfers } => Ask::Transfer { transfers },
+        AskHead::Request { id, timeout_ms, request, mutator } => {
+            let request = request_of(request, &mut message)?;
+            let request = match mutator {
+                Some(mutator) => ControllerRequest::Limited(mutator, Box::new(request)),
+                None => request,
+            };
+            Ask::Request { id, timeout_ms, request }
+        }
+    })
+}
+
+/// Encodes a reply.
+#[must_use]
+pub fn encode_answer(answer: &Answer) -> Bytes {
+    let mut message = BytesMut::new();
+    let head = match answer {
+        Answer::Hello(hello) => AnswerHead::Hello { hello: hello.clone() },
+        Answer::LogEnd { peer, end } => AnswerHead::LogEnd { peer: *peer, end: *end },
+        Answer::Done { index, reply } => {
+            AnswerHead::Done { index: *index, reply: reply_head(reply, &mut message) }
+        }
+        Answer::NotController { leader } => AnswerHead::NotController { leader: *leader },
+    };
+    body(head, &message)
+}
+
+/// Decodes a reply written by [`encode_answer`].
+///
+/// # Errors
+/// See [`ForwardError`].
+pub fn decode_answer(bytes: &Bytes) -> Result<Answer, ForwardError> {
+    let (head, mut message) = split(bytes)?;
+    Ok(match head {
+        AnswerHead::Hello { hello } => Answer::Hello(hello),
+        AnswerHead::LogEnd { peer, end } => Answer::LogEnd { peer, end },
+        AnswerHead::Done { index, reply } => Answer::Done { index, reply: reply_of(reply, &mut message)? },
+        AnswerHead::NotController { leader } => Answer::NotController { leader },
+    })
+}
+
+// --- Requests and replies: one match arm per variant and direction
+
+fn request_head(request: &ControllerRequest, out: &mut BytesMut) -> RequestHead {
+    let (key, api_version) = match request {
+        ControllerRequest::Limited(_, request) => return request_head(request, out),
+        ControllerRequest::CreateTopics(request) => put(request, CREATE_TOPICS, out),
+        ControllerRequest::DeleteTopics(request, version) => {
+            let (oldest, newest) = DELETE_TOPICS_VERSIONS;
+            put(request, (DELETE_TOPICS, (*version).clamp(oldest, newest)), out)
+        }
+        ControllerRequest::CreatePartitions(request) => put(request, CREATE_PARTITIONS, out),
+        ControllerRequest::AlterConfigs(request) => put(request, ALTER_CONFIGS, out),
+        ControllerRequest::IncrementalAlterConfigs(request) => put(request, INCREMENTAL_ALTER_CONFIGS, out),
+        ControllerRequest::Reassign(request) => put(request, ALTER_PARTITION_REASSIGNMENTS, out),
+        ControllerRequest::UnregisterBroker(request) => put(request, UNREGISTER_BROKER, out),
+        ControllerRequest::AddVoter(request) => put(request, ADD_RAFT_VOTER, out),
+        ControllerRequest::RemoveVoter(request) => put(request, REMOVE_RAFT_VOTER, out),
+        ControllerRequest::DescribeQuorum(request) => put(request, DESCRIBE_QUORUM, out),
+        ControllerRequest::UpdateFeatures(request, version) => {
+            let (oldest, newest) = UPDATE_FEATURES_VERSIONS;
+            put(request, (UPDATE_FEATURES, (*version).clamp(oldest, newest)), out)
+        }
+        ControllerRequest::CreateAcls(request) => put(request, CREATE_ACLS, out),
+        ControllerRequest::DeleteAcls(request) => put(request, DELETE_ACLS, out),
+        ControllerRequest::AlterQuotas(request) => put(request, ALTER_CLIENT_QUOTAS, out),
+        ControllerRequest::AlterPasswords(changes) => {
+            return RequestHead::AlterPasswords { changes: changes.clone() };
+        }
+        ControllerRequest::AlterToken(change) => return RequestHead::AlterToken { change: change.clone() },
+        ControllerRequest::UseGroups => return RequestHead::UseGroups,
+        ControllerRequest::AutoCreate(names) => return RequestHead::AutoCreate { names: names.clone() },
+        ControllerRequest::ProducerIds(node) => return RequestHead::ProducerIds { node: *node },
+        ControllerRequest::Register(node, broker) => {
+            return RequestHead::Register { node: *node, broker: broker.clone() };
+        }
+        ControllerRequest::CompletePlacement { topic, partition, reached } => {
+            let (topic, partition, reached) = (*topic, *partition, reached.clone());
+            return RequestHead::CompletePlacement { topic, partition, reached };
+        }
+        ControllerRequest::RenewReplica { topic, partition, replica } => {
+            let (topic, partition, replica) = (*topic, *partition, *replica);
+            return RequestHead::RenewReplica { topic, partition, replica };
+        }
+    };
+    RequestHead::Kafka { key, api_version }
+}
+
+fn request_of(head: RequestHead, message: &mut Bytes) -> Result<ControllerRequest, ForwardError> {
+    let (key, version) = match head {
+        RequestHead::Kafka { key, api_version } => (key, api_version),
+        RequestHead::AlterPasswords { changes } => return Ok(ControllerRequest::AlterPasswords(changes)),
+        RequestHead::AlterToken { change } => return Ok(ControllerRequest::AlterToken(change)),
+        RequestHead::UseGroups => return Ok(ControllerRequest::UseGroups),
+        RequestHead::AutoCreate { names } => return Ok(ControllerRequest::AutoCreate(names)),
+        RequestHead::ProducerIds { node } => return Ok(ControllerRequest::ProducerIds(node)),
+        RequestHead::Register { node, broker } => return Ok(ControllerRequest::Register(node, broker)),
+        RequestHead::CompletePlacement { topic, partition, reached } => {
+            return Ok(ControllerRequest::CompletePlacement { topic, partition, reached });
+        }
+        RequestHead::RenewReplica { topic, partition, replica } => {
+            return Ok(ControllerRequest::RenewReplica { topic, partition, replica });
+        }
+    };
+    let kind = (key, version);
+    Ok(match kind {
+        CREATE_TOPICS => ControllerRequest::CreateTopics(take(kind, message)?),
+        (DELETE_TOPICS, version) => ControllerRequest::DeleteTopics(take(kind, message)?, version),
+        CREATE_PARTITIONS => ControllerRequest::CreatePartitions(take(kind, message)?),
+        ALTER_CONFIGS => ControllerRequest::AlterConfigs(take(kind, message)?),
+        INCREMENTAL_ALTER_CONFIGS => ControllerRequest::IncrementalAlterConfigs(take(kind, message)?),
+        ALTER_PARTITION_REASSIGNMENTS => ControllerRequest::Reassign(take(kind, message)?),
+        UNREGISTER_BROKER => ControllerRequest::UnregisterBroker(take(kind, message)?),
+        ADD_RAFT_VOTER => ControllerRequest::AddVoter(take(kind, message)?),
+        REMOVE_RAFT_VOTER => ControllerRequest::RemoveVoter(take(kind, message)?),
+        DESCRIBE_QUORUM => ControllerRequest::DescribeQuorum(take(kind, message)?),
+        CREATE_ACLS => ControllerRequest::CreateAcls(take(kind, message)?),
+        DELETE_ACLS => ControllerRequest::DeleteAcls(take(kind, message)?),
+        ALTER_CLIENT_QUOTAS => ControllerRequest::AlterQuotas(take(kind, message)?),
+        (UPDATE_FEATURES, version) => ControllerRequest::UpdateFeatures(take(kind, message)?, version),
+        _ => return Err(unknown(kind)),
+    })
+}
+
+fn reply_head(reply: &ControllerReply, out: &mut BytesMut) -> ReplyHead {
+    let (key, api_version) = match reply {
+        ControllerReply::CreateTopics(response) => put(response, CREATE_TOPICS, out),
+        ControllerReply::DeleteTopics(response) => {
+            put(response, (DELETE_TOPICS, DELETE_TOPICS_VERSIONS.1), out)
+        }
+        ControllerReply::CreatePartitions(response) => put(response, CREATE_PARTITIONS, out),
+        ControllerReply::AlterConfigs(response) => put(response, ALTER_CONFIGS, out),
+        ControllerReply::IncrementalAlterConfigs(response) => put(response, INCREMENTAL_ALTER_CONFIGS, out),
+        ControllerReply::Reassign(response) => put(response, ALTER_PARTITION_REASSIGNMENTS, out),
+        ControllerReply::UnregisterBroker(response) => put(response, UNREGISTER_BROKER, out),
+        ControllerReply::AddVoter(response) => put(response, ADD_RAFT_VOTER, out),
+        ControllerReply::RemoveVoter(response) => put(response, REMOVE_RAFT_VOTER, out),
+        ControllerReply::DescribeQuorum(response) => put(response, DESCRIBE_QUORUM, out),
+        // Only the oldest versions have per-feature results.
+        ControllerReply::UpdateFeatures(response) if response.results.is_empty() => {
+            put(response, (UPDATE_FEATURES, UPDATE_FEATURES_VERSIONS.1), out)
+        }
+        ControllerReply::UpdateFeatures(response) => put(response, (UPDATE_FEATURES, 1), out),
+        ControllerReply::CreateAcls(response) => put(response, CREATE_ACLS, out),
+        ControllerReply::DeleteAcls(response) => put(response, DELETE_ACLS, out),
+        ControllerReply::AlterQuotas(response) => put(response, ALTER_CLIENT_QUOTAS, out),
+        ControllerReply::AlterPasswords(results) => {
+            return ReplyHead::AlterPasswords { results: results.clone() };
+        }
+        ControllerReply::AutoCreate(failed) => {
+            let failed = failed.iter().map(|(name, code)| (name.clone(), code.code())).collect();
+            return ReplyHead::AutoCreate { failed };
+        }
+        ControllerReply::Done => return ReplyHead::Done,
+        ControllerReply::Refused(code, why) => {
+            return ReplyHead::Refused { code: code.code(), why: why.clone() };
+        }
+        ControllerReply::NotController => return ReplyHead::NotController,
+    };
+    ReplyHead::Kafka { key, api_version }
+}
+
+fn reply_of(head: ReplyHead, message: &mut Bytes) -> Result<ControllerReply, ForwardError> {
+    let error = |code| ResponseError::try_from_code(code).unwrap_or(ResponseError::UnknownServerError);
+    let (key, version) = match head {
+        ReplyHead::Kafka { key, api_version } => (key, api_version),
+        ReplyHead::AutoCreate { failed } => {
+            let failed = failed.into_iter().map(|(name, code)| (name, error(code))).collect();
+            return Ok(ControllerReply::AutoCreate(failed));
+        }
+        ReplyHead::AlterPasswords { results } => return Ok(ControllerReply::AlterPasswords(results)),
+        ReplyHead::Done => return Ok(ControllerReply::Done),
+        ReplyHead::Refused { code, why } => return Ok(ControllerReply::Refused(error(code), why)),
+        ReplyHead::NotController => return Ok(ControllerReply::NotController),
+    };
+    let kind = (key, version);
+    Ok(match kind {
+        CREATE_TOPICS => ControllerReply::CreateTopics(take(kind, message)?),
+        CREATE_ACLS => ControllerReply::CreateAcls(take(kind, message)?),
+        DELETE_ACLS => ControllerReply::DeleteAcls(take(kind, message)?),
+        ALTER_CLIENT_QUOTAS => ControllerReply::AlterQuotas(take(kind, message)?),
+        (DELETE_TOPICS, _) => ControllerReply::DeleteTopics(take(kind, message)?),
+        CREATE_PARTITIONS => ControllerReply::CreatePartitions(take(kind, message)?),
+        ALTER_CONFIGS => ControllerReply::AlterConfigs(take(kind, message)?),
+        INCREMENTAL_ALTER_CONFIGS => ControllerReply::IncrementalAlterConfigs(take(kind, message)?),
+        ALTER_PARTITION_REASSIGNMENTS => ControllerReply::Reassign(take(kind, message)?),
+        UNREGISTER_BROKER => ControllerReply::UnregisterBroker(take(kind, message)?),
+        ADD_RAFT_VOTER => ControllerReply::AddVoter(take(kind, message)?),
+        REMOVE_RAFT_VOTER => ControllerReply::RemoveVoter(take(kind, message)?),
+        DESCRIBE_QUORUM => ControllerReply::DescribeQuorum(take(kind, message)?),
+        (UPDATE_FEATURES, _) => ControllerReply::UpdateFeatures(take(kind, message)?),
+        _ => return Err(unknown(kind)),
+    })
+}
+
+// --- Helpers
+
+/// Appends a message in Kafka's encoding and returns its API key and version.
+fn put<T: Encodable>(message: &T, kind: (i16, i16), out: &mut BytesMut) -> (i16, i16) {
+    // Encoding cannot fail, because the API versions in the constants above can represent every field of an
+    // older request and of the controller's response.
+    message.encode(out, kind.1).expect("the forwarded API version can represent every field");
+    kind
+}
+
+fn take<T: Decodable>(kind: (i16, i16), message: &mut Bytes) -> Result<T, ForwardError> {
+    let (key, version) = kind;
+    // The peer connection verified the checksum, so these bytes were written by a member of this cluster.
+    T::decode(message, version).map_err(|error| ForwardError::Message {
+        key,
+        version,
+        why: error.to_string(),
+    })
+}
+
+fn unknown((key, version): (i16, i16)) -> ForwardError {
+    ForwardError::Message { key, version, why: "this node does not support it".to_owned() }
+}
+
+fn body<T: Serialize>(head: T, message: &[u8]) -> Bytes {
+    let head = serde_json::to_vec(&Head { version: FORMAT_VERSION, head }).expect("a header is plain data");
+    let mut out = BytesMut::with_capacity(4 + head.len() + message.len());
+    out.put_u32_le(u32::try_from(head.len()).expect("a header is far below 4 GiB"));
+    out.put_slice(&head);
+    out.put_slice(message);
+    out.freeze()
+}
+
+fn split<T: serde::de::DeserializeOwned>(bytes: &Bytes) -> Result<(T, Bytes), ForwardError> {
+    let mut rest = bytes.clone();
+    let length = rest.try_get_u32_le().map_err(|_| ForwardError::Short)?;
+    let length = usize::try_from(length).map_err(|_| ForwardError::Short)?;
+    if length > rest.len() {
+        return Err(ForwardError::Short);
+    }
+    let head = rest.split_to(length);
+    let VersionIn { version } = serde_json::from_slice(&head)?;
+    if version > FORMAT_VERSION {
+        return Err(ForwardError::Newer(version));
+    }
+    let Head { head, .. } = serde_json::from_slice::<Head<T>>(&head)?;
+    Ok((head, rest))
+}
+
+#[cfg(test)]
+mod tests;

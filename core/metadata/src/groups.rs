@@ -1,0 +1,148 @@
+//! The effective settings of consumer, share and streams groups, which every shard reads from the snapshot.
+//! Group configs override broker configs. Rebuilt on shard 0 whenever either changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_core_config::definition::split_list;
+use chronik_core_config::group::{age_ms, number, text};
+use chronik_core_config::layers::{BrokerLayers, ConfigMap};
+use chronik_core_coordinator::modern::assignors::Assignor;
+use chronik_core_coordinator::modern::{Kind, Limits, Settings, ShareSettings, StartAt};
+
+/// Maximum number of groups with their own configs. Every node keeps all of them in memory.
+pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
+
+/// Group configs by group id. No entry is empty.
+pub type GroupConfigs = BTreeMap<String, Arc<ConfigMap>>;
+
+/// The settings of all groups.
+#[derive(Clone, Debug, Default)]
+pub struct GroupRules {
+    /// The explicitly set group configs.
+    pub configs: Arc<GroupConfigs>,
+    /// The group kinds that are disabled because `group.coordinator.rebalance.protocols` does not list them.
+    pub turned_off: Vec<Kind>,
+    usual: Arc<Settings>,
+    /// The resolved settings for each distinct config map. Many groups have identical configs and share one
+    /// entry.
+    by_configs: BTreeMap<Arc<ConfigMap>, Arc<Settings>>,
+}
+
+impl GroupRules {
+    /// Builds the settings from the group configs and the broker configs.
+    #[must_use]
+    pub fn new(configs: &Arc<GroupConfigs>, layers: &BrokerLayers) -> Self {
+        Self::default().with_configs(configs, layers)
+    }
+
+    /// Like `new`, but reuses already resolved settings. The broker configs must be unchanged.
+    #[must_use]
+    pub fn with_configs(&self, configs: &Arc<GroupConfigs>, layers: &BrokerLayers) -> Self {
+        let mut by_configs = BTreeMap::new();
+        for own in configs.values() {
+            by_configs
+                .entry(own.clone())
+                .or_insert_with(|| self.by_configs.get(own).cloned().unwrap_or_else(|| resolve(own, layers)));
+        }
+        let protocols = layers.effective("group.coordinator.rebalance.protocols").unwrap_or_default();
+        let turned_off = [Kind::Consumer, Kind::Streams]
+            .into_iter()
+            .filter(|kind| !protocols.contains(kind.name()))
+            .collect();
+        Self { configs: configs.clone(), turned_off, usual: resolve(&ConfigMap::new(), layers), by_configs }
+    }
+
+    /// Returns the settings of one group.
+    #[must_use]
+    pub fn settings(&self, group: &str) -> &Arc<Settings> {
+        self.configs.get(group).and_then(|own| self.by_configs.get(own)).unwrap_or(&self.usual)
+    }
+}
+
+fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Arc<Settings> {
+    let (number, text) = (|name: &str| number(name, own, layers), |name: &str| text(name, own, layers));
+    let of_broker = |name| layers.effective(name).unwrap_or_default().to_ascii_lowercase();
+    let limits = |kind: Kind| Limits {
+        session_timeout_ms: number(&format!("{}.session.timeout.ms", kind.name())),
+        heartbeat_interval_ms: number(&format!("{}.heartbeat.interval.ms", kind.name())),
+        assignment_interval_ms: number(&format!("{}.assignment.interval.ms", kind.name())),
+        members_max: of_broker(
+            ["group.consumer.max.size", "group.share.max.size", "group.streams.max.size"][kind as usize],
+        )
+        .parse()
+        .unwrap_or(0),
+    };
+    let assignor =
+        |name: &str| if name == Assignor::Range.name() { Assignor::Range } else { Assignor::Uniform };
+    let policy = of_broker("group.consumer.migration.policy");
+    Arc::new(Settings {
+        limits: Kind::ALL.map(limits),
+        assignors: split_list(&of_broker("group.consumer.assignors")).into_iter().map(assignor).collect(),
+        may_upgrade: matches!(&*policy, "upgrade" | "bidirectional"),
+        may_downgrade: matches!(&*policy, "downgrade" | "bidirectional"),
+        standby_count: number("streams.num.standby.replicas") as usize,
+        initial_delay_ms: number("streams.initial.rebalance.delay.ms"),
+        share: ShareSettings {
+            lock_ms: number("share.record.lock.duration.ms"),
+            deliveries_max: number("share.delivery.count.limit") as i16,
+            locks_max: number("share.partition.max.record.locks").cast_signed(),
+            start_at: match &*text("share.auto.offset.reset") {
+                "earliest" => StartAt::Earliest,
+                other => age_ms(other).map_or(StartAt::Latest, StartAt::Age),
+            },
+            reads_committed: text("share.isolation.level") == "read_committed",
+            may_renew: text("share.renew.acknowledge.enable") == "true",
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core_config::group::{check_defaults, check_group_config};
+
+    use super::*;
+
+    fn map(pairs: &[(&str, &str)]) -> Arc<ConfigMap> {
+        Arc::new(pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect())
+    }
+
+    #[test]
+    fn group_configs_are_clamped_to_the_broker_bounds() {
+        let own = map(&[
+            ("share.record.lock.duration.ms", "2000"),
+            ("share.auto.offset.reset", "by_duration:P1DT1.5S"),
+        ]);
+        let rules = GroupRules::new(&Arc::new([("own".to_owned(), own)].into()), &BrokerLayers::default());
+        assert_eq!(**rules.settings("other"), Settings::default());
+        let share = rules.settings("own").share;
+        assert_eq!((share.lock_ms, share.start_at), (15_000, StartAt::Age(86_401_500)));
+    }
+
+    #[test]
+    fn out_of_bounds_errors_name_the_bounding_config() {
+        for (name, value, told) in [
+            (
+                "consumer.session.timeout.ms",
+                "6000",
+                "at least group.consumer.min.session.timeout.ms, which is 45000",
+            ),
+            ("streams.num.standby.replicas", "3", "at most group.streams.max.standby.replicas"),
+            ("share.auto.offset.reset", "by_duration:-PT1H", "such as by_duration:PT1H"),
+            ("share.isolation.levels", "", "did you mean share.isolation.level?"),
+        ] {
+            let error = check_group_config(name, value, &BrokerLayers::default()).unwrap_err().to_string();
+            assert!(error.contains(told), "{error}");
+        }
+        let layers = BrokerLayers {
+            fixed: map(&[("group.share.heartbeat.interval.ms", "100")]),
+            ..Default::default()
+        };
+        assert!(
+            check_defaults(&layers)
+                .unwrap_err()
+                .to_string()
+                .contains("group.share.min.heartbeat.interval.ms")
+        );
+    }
+}

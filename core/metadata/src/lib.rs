@@ -1,0 +1,37 @@
+//! The cluster metadata: brokers, topics, configs, producer ids.
+//!
+//! The modules, in reading order:
+//! - `command`: the entries of the metadata log.
+//! - `state`: the result of applying the entries. `chunk_map` is its data structure, and `image` its
+//!   serialized form.
+//! - `controller`: converts admin requests to commands.
+//! - `placement`: replica assignment.
+//! - `snapshot`: the view of the metadata that every shard reads.
+//! - `producer_ids` and `security`.
+//! - `recency`: limits how long a node may use ACLs that could be stale.
+//! - `first_users`: the initial users of a new cluster.
+//!
+//! The state and the controller are on shard 0, which publishes the snapshot to all shards at most once per
+//! shard step.
+//!
+//! Invariants:
+//! - Only `state::MetadataState::apply` changes the state, and only with committed commands.
+//! - Raft group ids and peer ids are never reused, and a re-created topic has a different id.
+//! - A partition leader in the snapshot is replaced only by a leader of a newer term, and is never erased.
+
+pub mod bootstrap;
+pub(crate) mod chunk_map;
+pub mod command;
+pub mod controller;
+pub mod first_users;
+pub mod forward;
+pub(crate) mod groups;
+pub mod image;
+pub mod names;
+pub(crate) mod placement;
+pub mod producer_ids;
+pub mod recency;
+pub mod requests;
+pub mod security;
+pub mod snapshot;
+pub mod state;

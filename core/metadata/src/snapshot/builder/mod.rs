@@ -1,0 +1,394 @@
+//! Builds the metadata snapshots, on shard 0 of each node.
+//!
+//! The builder collects committed changes and leadership events. `publish` creates a new snapshot at most
+//! once per shard step and copies only a few pointers, because the maps share structure.
+//!
+//! Invariants: for a given topic id, a partition's leader epoch never decreases, and a report of "no leader"
+//! changes nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chronik_core_config::broker::BrokerConfig;
+use chronik_core_config::endpoint::Endpoint;
+use chronik_core_config::layers::{BrokerLayers, ConfigMap};
+use chronik_core_config::topic::{MESSAGE_BYTES_MAX_FIRST, TopicConfig};
+use chronik_core_coordinator::modern::Kind;
+use chronik_wal_format::planted::{Bug, is_planted};
+use chronik_wal_format::types::{NodeId, Term};
+use uuid::Uuid;
+
+use super::{Departures, FinalizedFeatures, Leader, PartitionView, Snapshot, TopicView};
+use crate::chunk_map::ChunkMap;
+use crate::command::{
+    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, Replica, TRANSACTION_VERSION, WRITE_CACHING,
+    WRITE_CACHING_USED,
+};
+use crate::groups::GroupRules;
+use crate::state::{Change, MetadataState, Partition, Topic};
+
+/// Maximum number of joining nodes whose addresses are remembered. No more nodes than this are expected to
+/// join at once.
+const GUESTS_MAX: usize = 64;
+
+/// Builds the snapshots. There is one per node, on shard 0.
+#[derive(Debug)]
+pub struct SnapshotBuilder {
+    working: Snapshot,
+    dirty: bool,
+    /// The config shared by all topics that have no overrides.
+    plain_config: Arc<TopicConfig>,
+    /// Upper limit on the batch size of every topic, whatever its config, because some nodes may not accept
+    /// larger batches.
+    message_bytes_max: i32,
+}
+
+impl SnapshotBuilder {
+    /// Creates a builder with no metadata. `fixed` holds the node's startup configs, by Kafka name.
+    #[must_use]
+    pub fn new(node: NodeId, shard_count: u16, fixed: ConfigMap) -> Self {
+        let layers =
+            BrokerLayers { fixed: Arc::new(fixed), is_alone: true, members: 1, ..BrokerLayers::default() };
+        let working = Snapshot {
+            node,
+            shard_count,
+            shard_counts: Arc::default(),
+            cluster_id: None,
+            controller: None,
+            brokers: Arc::default(),
+            departures: Arc::default(),
+            draining: Arc::default(),
+            fenced: Arc::default(),
+            guests: Arc::default(),
+            topics: ChunkMap::default(),
+            names: ChunkMap::default(),
+            config: Arc::new(BrokerConfig::resolve(&layers)),
+            layers: Arc::new(layers),
+            compacts: false,
+            has_compacted: false,
+            has_transactions: false,
+            has_security: false,
+            has_groups: false,
+            has_write_caching: false,
+            groups: Arc::default(),
+            security: Arc::default(),
+            features: FinalizedFeatures::default(),
+        };
+        let message_bytes_max = MESSAGE_BYTES_MAX_FIRST;
+        let plain_config = Arc::new(resolve(&ConfigMap::new(), &working.layers, message_bytes_max));
+        Self { working, dirty: true, plain_config, message_bytes_max }
+    }
+
+    /// Returns the current view, including unpublished changes.
+    #[must_use]
+    pub fn current(&self) -> &Snapshot {
+        &self.working
+    }
+
+    /// The next snapshot, if anything has changed since the last one.
+    pub fn publish(&mut self) -> Option<Arc<Snapshot>> {
+        std::mem::take(&mut self.dirty).then(|| Arc::new(self.working.clone()))
+    }
+
+    /// Replaces the view with a complete state, at startup or after a Raft snapshot of the metadata quorum is
+    /// installed. If the view has a newer leader for a partition than the state does, and the topic id is the
+    /// same, that leader is kept.
+    pub fn reset(&mut self, state: &MetadataState) {
+        self.dirty = true;
+        self.working.cluster_id = state.cluster_id().cloned();
+        self.working.brokers = Arc::clone(state.brokers());
+        self.working.draining = Arc::clone(state.draining());
+        if !is_planted(Bug::RightsOutliveImage) || self.working.security.is_unused() {
+            self.working.security = Arc::clone(state.security());
+        }
+        self.read_departures(state);
+        self.read_layers(state);
+        let before = std::mem::take(&mut self.working.topics);
+        self.working.names = ChunkMap::default();
+        for topic in state.topics().values() {
+            let known = before.get(&*topic.name).filter(|view| view.id == topic.id).cloned();
+            self.put_topic(topic, known.as_deref());
+        }
+    }
+
+    /// Applies one committed change. `state` is the state after the change.
+    pub fn apply(&mut self, change: &Change, state: &MetadataState) {
+        self.dirty = true;
+        if matches!(
+            change,
+            Change::BrokerRegistered(_)
+                | Change::BrokerReturned(..)
+                | Change::BrokerUnregistered(_)
+                | Change::MetadataReplicasPlaced
+        ) {
+            self.read_departures(state);
+            let layers = &self.working.layers;
+            if (layers.is_alone, layers.members) != (is_alone(state), members(state)) {
+                self.read_layers(state);
+            }
+        }
+        match change {
+            Change::ClusterId(id) => self.working.cluster_id = Some(Arc::clone(id)),
+            Change::BrokerRegistered(node) => {
+                self.working.brokers = Arc::clone(state.brokers());
+                Arc::make_mut(&mut self.working.guests).remove(node);
+            }
+            Change::BrokerReturned(node, placed) => {
+                self.working.brokers = Arc::clone(state.brokers());
+                Arc::make_mut(&mut self.working.guests).remove(node);
+                let topics: BTreeSet<Uuid> = placed.iter().map(|(topic, _)| topic.id).collect();
+                for topic in topics.iter().filter_map(|id| state.topic_by_id(id)) {
+                    self.refresh_topic(topic);
+                }
+            }
+            Change::BrokerUnregistered(node) => {
+                self.working.brokers = Arc::clone(state.brokers());
+                self.working.draining = Arc::clone(state.draining());
+                Arc::make_mut(&mut self.working.fenced).remove(node);
+                Arc::make_mut(&mut self.working.shard_counts).remove(node);
+            }
+            Change::SecurityChanged => self.working.security = Arc::clone(state.security()),
+            Change::DrainingMarked(_) => self.working.draining = Arc::clone(state.draining()),
+            Change::TopicDeleted(topic) => {
+                self.working.names.remove(&topic.id);
+                self.working.topics.remove(&*topic.name);
+            }
+            Change::TopicCreated(topic) => self.put_topic(topic, None),
+            Change::PartitionsAdded(topic, _)
+            | Change::ReplicasPlaced(topic, _)
+            | Change::LeaderRecorded(topic, _) => self.refresh_topic(topic),
+            Change::ConfigsChanged(ConfigScope::Topic(id)) => {
+                if let Some(topic) = state.topic_by_id(id) {
+                    self.refresh_topic(topic);
+                }
+            }
+            Change::ConfigsChanged(ConfigScope::Broker(node)) if *node != self.working.node => {}
+            Change::ConfigsChanged(ConfigScope::Group(_)) => {
+                if !Arc::ptr_eq(&self.working.groups.configs, &state.group_configs) {
+                    self.working.groups = Arc::new(
+                        self.working.groups.with_configs(&state.group_configs, &self.working.layers),
+                    );
+                }
+            }
+            Change::ConfigsChanged(_) | Change::FeatureChanged(_) => {
+                self.read_layers(state);
+                self.resolve_all_topics();
+            }
+            Change::ProducerIdsAllocated { .. }
+            | Change::RequestCompleted(_)
+            | Change::MetadataReplicasPlaced => {}
+        }
+    }
+
+    /// Records a partition's leader for a term. Returns false and changes nothing if the topic or partition
+    /// is unknown, or if the term is not newer than the known one.
+    pub fn leader_changed(&mut self, topic: &Uuid, number: i32, term: Term, node: NodeId) -> bool {
+        let leader = Leader { node, epoch: term.leader_epoch() };
+        let news = self.working.partition(topic, number).is_some_and(|view| match view.leader {
+            Some(known) => leader.epoch > known.epoch,
+            None => true,
+        });
+        if news && let Some(view) = self.view_mut(topic, number) {
+            view.leader = Some(leader);
+            self.dirty = true;
+        }
+        news
+    }
+
+    /// Records the ISR reported by the leader of a term. Returns false if that leader is not the newest known
+    /// one.
+    pub fn in_sync_changed(&mut self, topic: &Uuid, number: i32, term: Term, in_sync: &[NodeId]) -> bool {
+        let epoch = term.leader_epoch();
+        let current = self
+            .working
+            .partition(topic, number)
+            .and_then(|view| view.leader)
+            .is_some_and(|l| l.epoch == epoch);
+        if current && let Some(view) = self.view_mut(topic, number) {
+            view.in_sync = in_sync.into();
+            self.dirty = true;
+        }
+        current
+    }
+
+    /// Whether there is such a partition.
+    #[must_use]
+    pub fn has_partition(&self, topic: &Uuid, number: i32) -> bool {
+        self.working.partition(topic, number).is_some()
+    }
+
+    /// Records the active controller.
+    pub fn controller_changed(&mut self, node: NodeId) {
+        self.dirty |= self.working.controller != Some(node);
+        self.working.controller = Some(node);
+    }
+
+    /// Records the address of a node that has no metadata yet and is requesting to join.
+    pub fn guest_known(&mut self, node: NodeId, raft: Endpoint) {
+        let known = self.working.brokers.get(&node).and_then(|broker| broker.raft.as_ref());
+        let guests = &self.working.guests;
+        if guests.get(&node).or(known) == Some(&raft) || guests.len() >= GUESTS_MAX {
+            return;
+        }
+        Arc::make_mut(&mut self.working.guests).insert(node, raft);
+        self.dirty = true;
+    }
+
+    /// Whether a node that asks to join would be ignored, because too many others are joining.
+    #[must_use]
+    pub fn has_no_room_for_guest(&self, node: NodeId) -> bool {
+        let Snapshot { guests, brokers, .. } = &self.working;
+        guests.len() >= GUESTS_MAX && !guests.contains_key(&node) && !brokers.contains_key(&node)
+    }
+
+    /// Records the shard count of another node.
+    pub fn shard_count_known(&mut self, node: NodeId, count: u16) {
+        Arc::make_mut(&mut self.working.shard_counts).insert(node, count);
+    }
+
+    /// Records whether a broker is reachable.
+    pub fn broker_reachable(&mut self, node: NodeId, reachable: bool) {
+        if reachable == self.working.fenced.contains(&node) {
+            let fenced = Arc::make_mut(&mut self.working.fenced);
+            if reachable {
+                fenced.remove(&node)
+            } else {
+                fenced.insert(node)
+            };
+            self.dirty = true;
+        }
+    }
+
+    fn view_mut(&mut self, topic: &Uuid, number: i32) -> Option<&mut PartitionView> {
+        let name = self.working.names.get(topic)?;
+        let view = Arc::make_mut(self.working.topics.get_mut(name)?);
+        view.partitions.get_mut(usize::try_from(number).ok()?)
+    }
+
+    /// Updates the list of removed nodes. The existing `Arc` is kept if the list is unchanged, because every
+    /// change of the pointer triggers an update of the peer connections.
+    fn read_departures(&mut self, state: &MetadataState) {
+        let departures = Departures {
+            leaving: state.leaving().map(|departed| (departed.node, departed.clone())).collect(),
+            removed: state.removed().map(|departed| departed.directory).collect(),
+        };
+        if *self.working.departures != departures {
+            self.working.departures = Arc::new(departures);
+        }
+    }
+
+    fn read_layers(&mut self, state: &MetadataState) {
+        let layers = BrokerLayers {
+            fixed: Arc::clone(&self.working.layers.fixed),
+            cluster: Arc::clone(state.cluster_configs()),
+            broker: state.broker_configs(self.working.node),
+            is_alone: is_alone(state),
+            members: members(state),
+        };
+        self.message_bytes_max = state.message_bytes_max();
+        self.working.compacts = state.compacts();
+        self.working.has_compacted = state.has_compacted();
+        self.working.has_transactions = state.has_used_transactions();
+        self.working.has_security = state.has_used_security();
+        self.working.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
+        self.working.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
+        self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
+        self.working.features = FinalizedFeatures {
+            transaction_version: state.feature_level(TRANSACTION_VERSION),
+            group_versions: Kind::ALL.map(|kind| state.feature_level(kind.feature())),
+            epoch: state.feature_level(FEATURES_EPOCH),
+        };
+        self.working.config = Arc::new(BrokerConfig::resolve(&layers));
+        self.plain_config = Arc::new(resolve(&ConfigMap::new(), &layers, self.message_bytes_max));
+        self.working.layers = Arc::new(layers);
+    }
+
+    fn resolve_all_topics(&mut self) {
+        let names: Vec<Arc<str>> = self.working.topics.iter().map(|(name, _)| Arc::clone(name)).collect();
+        for name in names {
+            let Some(view) = self.working.topics.get(&*name) else { continue };
+            let config = self.resolve(&view.overrides);
+            if let Some(view) = self.working.topics.get_mut(&*name) {
+                Arc::make_mut(view).config = config;
+            }
+        }
+    }
+
+    fn resolve(&self, overrides: &ConfigMap) -> Arc<TopicConfig> {
+        match overrides.is_empty() {
+            true => Arc::clone(&self.plain_config),
+            false => Arc::new(resolve(overrides, &self.working.layers, self.message_bytes_max)),
+        }
+    }
+
+    fn refresh_topic(&mut self, topic: &Topic) {
+        let known = self.working.topics.get(&*topic.name).cloned();
+        self.put_topic(topic, known.as_deref());
+    }
+
+    fn put_topic(&mut self, topic: &Topic, known: Option<&TopicView>) {
+        let view = |(number, partition): (usize, &Partition)| {
+            partition_view(partition, known.and_then(|view| view.partitions.get(number)))
+        };
+        let view = TopicView {
+            id: topic.id,
+            name: Arc::clone(&topic.name),
+            overrides: Arc::clone(&topic.configs),
+            config: self.resolve(&topic.configs),
+            partitions: topic.partitions.iter().enumerate().map(view).collect(),
+        };
+        self.working.names.insert(topic.id, Arc::clone(&topic.name));
+        self.working.topics.insert(Arc::clone(&topic.name), Arc::new(view));
+    }
+}
+
+/// Whether at most one broker is registered.
+fn is_alone(state: &MetadataState) -> bool {
+    state.brokers().len() <= 1
+}
+
+/// Returns the number of nodes in the cluster. The founding nodes count even before they have registered.
+fn members(state: &MetadataState) -> usize {
+    state.metadata_replicas().target().len().max(state.brokers().len())
+}
+
+fn resolve(overrides: &ConfigMap, layers: &BrokerLayers, message_bytes_max: i32) -> TopicConfig {
+    let mut config = TopicConfig::resolve(overrides, layers);
+    config.max_message_bytes = config.max_message_bytes.min(message_bytes_max.unsigned_abs());
+    config
+}
+
+/// Builds a partition's view from the metadata log. If leadership events have reported a newer leader than
+/// the log records, that leader is kept.
+fn partition_view(partition: &Partition, known: Option<&PartitionView>) -> PartitionView {
+    let recorded = partition.leader.map(|(term, node)| Leader { node, epoch: term.leader_epoch() });
+    let by_event = known.filter(|view| {
+        let epoch = |leader: Option<Leader>| leader.map(|leader| leader.epoch);
+        epoch(view.leader) >= epoch(recorded) && view.leader.is_some()
+    });
+    PartitionView {
+        group: partition.group,
+        replicas: Arc::clone(&partition.replicas),
+        adding: Arc::clone(&partition.adding),
+        removing: Arc::clone(&partition.removing),
+        base_index: partition.base_index,
+        base: match partition.is_reassigning() {
+            true => partition.base().into(),
+            false => Arc::clone(&partition.replicas),
+        },
+        leader: by_event.map_or(recorded, |view| view.leader),
+        in_sync: listed(by_event.map_or(&partition.in_sync, |view| &view.in_sync), &partition.replicas),
+    }
+}
+
+/// Returns those of `nodes` that hold a replica.
+fn listed(nodes: &Arc<[NodeId]>, replicas: &[Replica]) -> Arc<[NodeId]> {
+    let holds = |node: &NodeId| replicas.iter().any(|replica| replica.node == *node);
+    match nodes.iter().all(holds) {
+        true => Arc::clone(nodes),
+        false => nodes.iter().copied().filter(holds).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests;
