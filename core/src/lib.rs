@@ -8,18 +8,18 @@
 //! core/src/handlers/produce.rs      builds one part (slice) per shard that owns requested partitions
 //! core/src/runtime/router.rs        sends each slice to its shard
 //! core/src/runtime/pump.rs          one loop iteration: the shard receives the slice, then runs a step
-//! core/src/shard/mod.rs               `handle`, `serve`
-//! core/src/shard/clients/produce.rs   checks capacity and that this replica is the leader
-//! core/src/shard/partition/append.rs  validates; writes sequence, offset and epoch into the batch
+//! core/shard/src/lib.rs               `handle`, `serve`
+//! core/shard/src/clients/produce.rs   checks capacity and that this replica is the leader
+//! core/shard/src/partition/append.rs  validates; writes sequence, offset and epoch into the batch
 //! raft/src/driver/propose.rs          proposes an entry to the partition's Raft group
-//! core/src/shard/clients/acks.rs      the request waits for the durability that `acks` requires
-//! core/src/shard/turn.rs              adds the entry to the next WAL write
+//! core/shard/src/clients/acks.rs      the request waits for the durability that `acks` requires
+//! core/shard/src/turn.rs              adds the entry to the next WAL write
 //! core/src/runtime/wal_task.rs      one write and one fdatasync for the whole WAL write
 //! core/src/runtime/pump.rs          a later loop iteration, once the write is durable
-//! core/src/shard/turn.rs              commits the entry
-//! core/src/shard/partition/apply.rs   advances the high watermark
-//! core/src/shard/clients/acks.rs      completes the request that waited for exactly this (index, term)
-//! core/src/shard/clients/produce.rs   replies once all batches of the slice are complete
+//! core/shard/src/turn.rs              commits the entry
+//! core/shard/src/partition/apply.rs   advances the high watermark
+//! core/shard/src/clients/acks.rs      completes the request that waited for exactly this (index, term)
+//! core/shard/src/clients/produce.rs   replies once all batches of the slice are complete
 //! core/src/runtime/router.rs        returns the reply to the connection's shard
 //! core/src/handlers/produce.rs      collects the slices and encodes the response
 //! net/src/connection/writer.rs      sends responses in request order, in one vectored write
@@ -27,9 +27,9 @@
 //! # Path of a fetch request
 //! ```text
 //! core/src/handlers/fetch.rs        splits the fetch session's partitions by owning shard; routed as above
-//! core/src/shard/clients/fetch/mod.rs  reads each partition; replies when there is enough data
-//! core/src/shard/partition/read.rs    returns the batches in memory, or their position in a segment file
-//! core/src/shard/turn.rs              with too little data, reads again when a high watermark advances
+//! core/shard/src/clients/fetch/mod.rs  reads each partition; replies when there is enough data
+//! core/shard/src/partition/read.rs    returns the batches in memory, or their position in a segment file
+//! core/shard/src/turn.rs              with too little data, reads again when a high watermark advances
 //! ```
 //! A helper thread reads data that is only in a file ([`shard::Job`]).
 //!
@@ -61,13 +61,13 @@ pub mod cli;
 pub mod cluster_command;
 pub mod console;
 pub(crate) mod handlers;
-pub(crate) mod metrics;
 pub mod node;
 pub(crate) mod runtime;
 pub mod security;
 pub mod security_command;
-pub mod shard;
 
 pub use chronik_core_config as config;
 pub use chronik_core_coordinator as coordinator;
 pub use chronik_core_metadata as metadata;
+pub use chronik_core_shard as shard;
+pub(crate) use chronik_core_shard::metrics;

@@ -25,8 +25,9 @@ pub mod preflight;
 mod registered;
 pub mod safety;
 pub(crate) mod scratch;
-pub mod seldom;
 pub mod signal;
 pub(crate) mod socket;
 pub mod transport;
 pub mod writev;
+
+pub use chronik_text::seldom;

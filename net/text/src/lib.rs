@@ -1,8 +1,10 @@
-//! Handles text from outside the program: [`mod@file`] reads user-written files, [`path`] expands their
-//! paths, and [`terminal`] makes text from clients safe to print. Used by both chronik programs, and has no
-//! dependencies.
+//! Text that people write or read. Used by both chronik programs, and has no dependencies.
+//!
+//! [`mod@file`] reads user-written files, [`path`] expands their paths, and [`suggest`] finds the name that a
+//! typo stands for. [`terminal`] makes text from clients safe to print, and [`seldom`] rate-limits warnings.
 
 pub mod file;
 pub mod path;
+pub mod seldom;
 pub mod suggest;
 pub mod terminal;

@@ -1,0 +1,138 @@
+//! Write caching on one shard (core/docs/safety.md, rule 33). Creates the cache file, fills the cache,
+//! reports cached entries to leaders, and limits the rate of WAL writes that no producer is waiting for. Part
+//! of the [`Shard`].
+//!
+//! Invariant: a batch is in the cache before its report or its acknowledgement is added to the outputs.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use chronik_net_codec::peer_protocol::WRITE_CACHING_FROM;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, RaftGroupId};
+use chronik_wal::write_cache::CacheFile;
+
+use super::message::{CacheReport, PeerMessage};
+use super::{Job, JobOwner, Shard};
+
+/// Minimum interval between WAL writes that hold only cached batches. Each write costs as much CPU as a
+/// hundred small records.
+const WRITE_EVERY_MS: u64 = 1;
+
+/// Delay before a failed creation of the cache file is retried.
+const RETRY_MS: u64 = 10_000;
+
+/// Maximum number of partitions per shard that are listed in the warnings after a power failure.
+const NAMED_MAX: usize = 100;
+
+/// The shard's write caching state.
+#[derive(Debug, Default)]
+pub(super) struct Caching {
+    /// The cache file is not created before this time (monotonic ms).
+    create_from_ms: u64,
+    /// When the last WAL write began.
+    written_at_ms: u64,
+    /// Raft groups for which this or another node has cached more entries in this step.
+    advanced: Vec<RaftGroupId>,
+}
+
+impl Shard {
+    /// Copies the batches of this step into the write cache. A leader then acknowledges them to the
+    /// producers, and a follower reports them to its leader.
+    pub(super) fn fill_cache(&mut self) {
+        self.create_cache_file();
+        let mut advanced = std::mem::take(&mut self.caching.advanced);
+        self.context.wal.fill_cache(&mut advanced);
+        advanced.sort_unstable();
+        advanced.dedup();
+        let mut reports: BTreeMap<NodeId, Vec<CacheReport>> = BTreeMap::new();
+        for group in advanced.drain(..) {
+            match self.report_of(group) {
+                Some((node, report)) => reports.entry(node).or_default().push(report),
+                None => self.clients.acknowledge_early(&mut self.context, group),
+            }
+        }
+        self.caching.advanced = advanced;
+        for (node, reports) in reports {
+            self.context.tell(node, PeerMessage::Cached(reports));
+        }
+    }
+
+    /// Returns the leader's node and this follower's cache report for a Raft group.
+    fn report_of(&self, group: RaftGroupId) -> Option<(NodeId, CacheReport)> {
+        let context = &self.context;
+        let Leadership::Follower { leader, term } = context.driver.leadership(group)? else { return None };
+        let node = context
+            .reachable(group, leader)
+            .filter(|node| !context.is_older_than(*node, WRITE_CACHING_FROM))?;
+        let (peer, index) = (context.driver.state(group)?.peer, context.wal.cached_to(group, term)?);
+        Some((node, CacheReport { group, peer, index, term }))
+    }
+
+    /// Handles cache reports from followers on another node.
+    pub(super) fn cache_reported(&mut self, from: NodeId, reports: &[CacheReport]) {
+        for &CacheReport { group, peer, index, term } in reports {
+            if matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
+                && self.context.reachable(group, peer) == Some(from)
+            {
+                self.context.driver.note_cached(peer, group, index, term);
+                self.caching.advanced.push(group);
+            }
+        }
+    }
+
+    fn create_cache_file(&mut self) {
+        let context = &mut self.context;
+        if context.now.mono_ms < self.caching.create_from_ms || context.space.is_low() || !context.serves() {
+            return;
+        }
+        if let Some(job) = context.wal.cache_job((self.start_seed >> 32) as u32) {
+            self.caching.create_from_ms = u64::MAX;
+            context.start_job(JobOwner::Wal, Job::Cache(job));
+        }
+    }
+
+    pub(super) fn cache_file_created(&mut self, file: io::Result<CacheFile>) {
+        match file {
+            Ok(file) => self.context.wal.set_cache_file(file),
+            Err(error) => {
+                tracing::warn!(
+                    shard = self.context.id.0,
+                    %error,
+                    "cannot create the write cache; until a retry succeeds, records of topics with \
+                     write.caching=true are acknowledged only after they are synced to disk"
+                );
+                self.caching.create_from_ms = self.context.now.mono_ms + RETRY_MS;
+            }
+        }
+    }
+
+    /// Returns when the next WAL write may start, if it is delayed.
+    pub(super) fn write_delayed_until_ms(&self) -> Option<u64> {
+        let (wal, until_ms) = (&self.context.wal, self.caching.written_at_ms + WRITE_EVERY_MS);
+        (self.context.now.mono_ms < until_ms && wal.in_flight().is_none() && wal.can_wait())
+            .then_some(until_ms)
+    }
+
+    /// Records that a WAL write starts now.
+    pub(super) fn write_started(&mut self) {
+        self.caching.written_at_ms = self.context.now.mono_ms;
+    }
+
+    /// Logs the partitions that may be missing records. Called when startup finds that the machine went down
+    /// while the write cache was in use.
+    pub(super) fn warn_of_lost_cache(&self) {
+        let cached =
+            self.context.partitions.values().filter(|partition| partition.write_caching_ms().is_some());
+        self.context.metrics.cache_losses.add(cached.clone().count() as u64);
+        for partition in cached.take(NAMED_MAX) {
+            tracing::warn!(
+                topic = &*partition.name.topic,
+                partition = partition.name.index,
+                end_offset = self.context.driver.log_end_offset(partition.group).unwrap_or_default().0,
+                "this machine went down while the write cache was in use; acknowledged records from \
+                 end_offset on are lost if a majority of the replicas lost power too"
+            );
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Decides when a produced batch is acknowledged. acks=1 waits for the leader's disk. acks=all waits for the
+//! disks of a quorum and of `min.insync.replicas` voters (all voters if there are fewer).
+//!
+//! ```text
+//! acks=0, 1:  proposed ─▶ on this disk ─▶ answered
+//! acks=all:   proposed ─▶ applied, that is on a quorum's disks ─▶ on `min.insync.replicas` disks ─▶ answered
+//! ```
+//! acks=1 also requires quorum contact within the last election timeout, so an isolated leader acknowledges
+//! nothing. With `write.caching` a batch may be acknowledged sooner (`early_acks.rs`).
+//!
+//! A waiter is always keyed by (index, term), and fails when leadership is lost (core/docs/safety.md, rules
+//! 12 and 14).
+
+use chronik_net_codec::ErrorCode;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{RaftGroupId, RaftIndex};
+
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Acks, ProduceOutcome};
+use crate::partition::{Waiter, Waiting};
+
+impl ClientRequests {
+    /// Makes a produce item wait for the acknowledgement level of its request.
+    pub(crate) fn wait_for_acks(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        waiter: Waiter,
+        acks: Acks,
+    ) {
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        if acks == Acks::All {
+            return partition.wait_applied(waiter);
+        }
+        partition.wait_local(waiter);
+        self.local_waits.insert(group);
+    }
+
+    /// Records that a WAL write is durable, so produce requests that wait only for the local disk must be
+    /// rechecked.
+    pub(crate) fn turn_durable(&mut self) {
+        self.is_local_due = true;
+    }
+
+    /// Records that a Raft group's quorum has responded. Produce requests with acks=1 also need quorum
+    /// contact, so they must be rechecked.
+    pub(crate) fn contact_heard(&mut self, group: RaftGroupId) {
+        self.is_local_due |= self.local_waits.contains(&group);
+    }
+
+    /// Acknowledges the produce requests that wait only for the local disk, if any may have become ready.
+    pub(crate) fn answer_local(&mut self, context: &mut ShardContext) {
+        if !std::mem::take(&mut self.is_local_due) {
+            return;
+        }
+        for group in std::mem::take(&mut self.local_waits) {
+            let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { continue };
+            if context.lacks_contact(group) {
+                // Another replica may have become leader, and may not have these batches, so do not
+                // acknowledge them (rule 22).
+                self.local_waits.insert(group);
+                context.driver.ask_quorum(group);
+                continue;
+            }
+            let durable = context.driver.persisted(group).unwrap_or_default();
+            let Some(partition) = context.partitions.get_mut(&group) else { continue };
+            let done = partition.local_waiters.partition_point(|waiter| waiter.index <= durable);
+            let done: Vec<Waiter> = partition.local_waiters.drain(..done).collect();
+            if !partition.local_waiters.is_empty() {
+                self.local_waits.insert(group);
+            }
+            for waiter in done {
+                // Waiters from an earlier term were already failed when leadership was lost.
+                self.produce_decided(context, group, waiter.who, waiter.term == term);
+            }
+        }
+    }
+
+    /// Called when a produce item's entry is applied or is known to be lost. Completes the item, unless
+    /// `min.insync.replicas` requires more replicas to have the entry.
+    pub(crate) fn produce_applied(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        waiter: Waiter,
+        applied: bool,
+    ) {
+        let wanted = context.in_sync_wanted(group);
+        let quorum = context.voter_count(group) / 2 + 1;
+        if !applied || wanted <= quorum || self.holder_count(context, group, waiter.index) >= wanted {
+            return self.produce_decided(context, group, waiter.who, applied);
+        }
+        if let Some(partition) = context.partitions.get_mut(&group) {
+            partition.lagging_waiters.push_back(waiter);
+        }
+        context.changed.progressed.insert(group);
+    }
+
+    /// Returns how many voters have the entry on disk.
+    fn holder_count(&self, context: &ShardContext, group: RaftGroupId, index: RaftIndex) -> usize {
+        let members = context.driver.progress(group);
+        members.iter().filter(|member| member.is_voter && member.matched >= index).count()
+    }
+
+    /// Rechecks the produce requests that wait for more replicas than a quorum, after followers have advanced
+    /// or left the ISR.
+    pub(crate) fn settle_lagging(&mut self, context: &mut ShardContext) {
+        for group in std::mem::take(&mut context.changed.progressed) {
+            let Some(partition) = context.partitions.get(&group) else { continue };
+            let wanted = context.in_sync_wanted(group);
+            let enough = partition.in_sync.count() >= wanted;
+            while let Some(first) =
+                context.partitions.get(&group).and_then(|p| p.lagging_waiters.front()).copied()
+            {
+                let holds = self.holder_count(context, group, first.index) >= wanted;
+                if !holds && enough {
+                    break;
+                }
+                if let Some(partition) = context.partitions.get_mut(&group) {
+                    partition.lagging_waiters.pop_front();
+                }
+                if holds {
+                    self.produce_decided(context, group, first.who, true);
+                } else if let Waiting::Produce { slice, item, .. } = first.who {
+                    let refused = ProduceOutcome::refused(ErrorCode::NotEnoughReplicasAfterAppend);
+                    self.item_decided(context, slice, item, refused);
+                }
+            }
+        }
+    }
+}

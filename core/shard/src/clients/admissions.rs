@@ -1,0 +1,264 @@
+//! Transaction verification ("admission", KIP-890): a write that would begin a transaction in a partition
+//! waits until the transaction coordinator has approved it.
+//!
+//! ```text
+//! first batch or offsets ─▶ MayBegin ─▶ coordinator ─▶ Begin ─▶ proposed, followed by the producer's later writes in order
+//! ```
+//! Without verification, a batch that was delayed past the end of its transaction would open a hanging
+//! transaction. Later writes in the same transaction need no verification. The partition leader owns this
+//! state. The coordinator's approval becomes invalid once a marker for the producer has been proposed
+//! (`wal::producer_state`).
+//!
+//! Bounds: waiting batches count against the shard's memory budget, and each verification times out after
+//! [`PATIENCE_MS`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::{GroupRequest, RequestKind};
+use chronik_core_metadata::names::TRANSACTION_STATE;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::RaftGroupId;
+use kafka_protocol::ResponseError;
+
+use super::ClientRequests;
+use super::waiting_batches::WaitingBatch;
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::message::{
+    Call, Candidate, PeerMessage, ProduceOutcome, ProduceTransaction, Reply, TransactionMessage,
+};
+
+/// Timeout for the coordinator's response. The coordinator may first have to wait for the previous
+/// transaction to end. Clients retry after a timeout.
+const PATIENCE_MS: u64 = 2_000;
+
+/// First TxnOffsetCommit version in which the client relies on the coordinators to add the partition.
+const OFFSETS_ADDED_FROM: i16 = 5;
+
+/// A write that waits for verification.
+#[derive(Debug)]
+enum Waiting {
+    Batch(WaitingBatch),
+    /// Offsets that are committed in a transaction.
+    Offsets(Call, Box<GroupRequest>),
+}
+
+/// A pending verification request, and the writes that wait for its response.
+#[derive(Debug)]
+struct Asked {
+    number: u64,
+    transaction: Arc<ProduceTransaction>,
+    deadline_ms: u64,
+    waiting: VecDeque<Waiting>,
+}
+
+/// The pending verification requests, by partition and producer.
+#[derive(Debug, Default)]
+pub(super) struct Admissions {
+    asked: BTreeMap<(RaftGroupId, i64), Asked>,
+}
+
+impl Admissions {
+    pub(super) fn is_empty(&self) -> bool {
+        self.asked.is_empty()
+    }
+}
+
+/// A verified request that can now be passed to its group coordinator.
+pub(crate) type AdmittedOffsets = (Call, RaftGroupId, Box<GroupRequest>);
+
+impl ClientRequests {
+    /// Returns whether earlier batches of the producer are waiting for verification, in which case a new
+    /// batch must wait too.
+    pub(super) fn must_wait_for_admission(&self, group: RaftGroupId, producer_id: i64) -> bool {
+        self.admissions.asked.contains_key(&(group, producer_id))
+    }
+
+    /// Makes a batch wait for its transaction to be verified.
+    pub(super) fn await_admission(
+        &mut self,
+        context: &mut ShardContext,
+        producer: ProducerEpoch,
+        batch: WaitingBatch,
+    ) {
+        let Some(transaction) = batch.item.transaction.clone() else { return };
+        context.memory.held_bytes += batch.bytes();
+        self.ask_coordinator(context, batch.item.group, producer, transaction, Waiting::Batch(batch));
+    }
+
+    /// Queues a TxnOffsetCommit request whose transaction needs verification, and returns `None`. Returns any
+    /// other request unchanged, so that the caller can serve it.
+    pub(crate) fn admit_offsets(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        group: RaftGroupId,
+        request: Box<GroupRequest>,
+    ) -> Option<Box<GroupRequest>> {
+        let RequestKind::TxnOffsetCommit(commit) = &request.kind else { return Some(request) };
+        let producer = ProducerEpoch { id: commit.producer_id.0, epoch: commit.producer_epoch };
+        let Ok((partition, _)) = context.led(group) else { return Some(request) };
+        let is_admitted = partition.producers.is_admitted(producer.id, producer.epoch);
+        if is_admitted && !self.must_wait_for_admission(group, producer.id) {
+            return Some(request);
+        }
+        let adds = request.version >= OFFSETS_ADDED_FROM;
+        let id: Arc<str> = commit.transactional_id.as_str().into();
+        let transaction = Arc::new(ProduceTransaction { id, adds, knows_abortable: adds });
+        self.ask_coordinator(context, group, producer, transaction, Waiting::Offsets(call, request));
+        None
+    }
+
+    fn ask_coordinator(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        producer: ProducerEpoch,
+        transaction: Arc<ProduceTransaction>,
+        waiting: Waiting,
+    ) {
+        if let Some(asked) = self.admissions.asked.get_mut(&(group, producer.id)) {
+            return asked.waiting.push_back(waiting);
+        }
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        let number = partition.producers.ask_admission(producer.id, producer.epoch);
+        let candidate = Candidate {
+            group,
+            number,
+            id: transaction.id.clone(),
+            producer,
+            topic: partition.name.topic.clone(),
+            partition: partition.name.index,
+            adds: transaction.adds,
+        };
+        let coordinator = context.snapshot.coordinator_partition(TRANSACTION_STATE, &candidate.id);
+        let coordinator = coordinator.and_then(|(_, view)| Some((view.group, view.leader?.node)));
+        // Without a coordinator the verification times out immediately, and the client retries later.
+        let deadline_ms = context.now.mono_ms + coordinator.map_or(0, |_| PATIENCE_MS);
+        let asked = Asked { number, transaction, deadline_ms, waiting: VecDeque::from([waiting]) };
+        self.admissions.asked.insert((group, producer.id), asked);
+        context.set_timer(deadline_ms, Timer::Admission(group, producer.id));
+        if let Some((to, node)) = coordinator {
+            let message = TransactionMessage::MayBegin(candidate);
+            context.tell(node, PeerMessage::Transaction { group: to, message });
+        }
+    }
+
+    /// Handles the coordinator's response. Returns the offset commits that may proceed now.
+    pub(crate) fn admission_answered(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        producer_id: i64,
+        number: u64,
+        error: ErrorCode,
+    ) -> Vec<AdmittedOffsets> {
+        let key = (group, producer_id);
+        if self.admissions.asked.get(&key).is_none_or(|asked| asked.number != number) {
+            return Vec::new();
+        }
+        let Some(asked) = self.admissions.asked.remove(&key) else { return Vec::new() };
+        context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
+        let Some(partition) = context.partitions.get_mut(&group) else { return Vec::new() };
+        let mut error = error;
+        if error == ErrorCode::None && !partition.producers.grant_admission(producer_id, number) {
+            // The transaction ended while it was being verified.
+            error = ErrorCode::InvalidTxnState;
+        }
+        if error != ErrorCode::None {
+            partition.producers.drop_admission(producer_id, number);
+            self.refuse_waiting(context, asked, error);
+            return Vec::new();
+        }
+        let mut admitted = Vec::new();
+        for waiting in asked.waiting {
+            match waiting {
+                Waiting::Batch(batch) => {
+                    context.memory.held_bytes -= batch.bytes();
+                    self.propose_again(context, batch);
+                }
+                Waiting::Offsets(call, request) => admitted.push((call, group, request)),
+            }
+        }
+        admitted
+    }
+
+    /// Handles a verification that has timed out.
+    pub(crate) fn admission_due(&mut self, context: &mut ShardContext, group: RaftGroupId, producer_id: i64) {
+        let Some(asked) = self.admissions.asked.remove(&(group, producer_id)) else { return };
+        if let Some(partition) = context.partitions.get_mut(&group) {
+            partition.producers.drop_admission(producer_id, asked.number);
+        }
+        self.refuse_waiting(context, asked, ErrorCode::CoordinatorNotAvailable);
+    }
+
+    /// Rejects all writes that wait for verification. Shutdown does not wait for them, because the
+    /// coordinator may have stopped.
+    pub(crate) fn reject_unverified(&mut self, context: &mut ShardContext) {
+        while let Some((&(group, producer_id), asked)) = self.admissions.asked.first_key_value() {
+            context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
+            self.admission_due(context, group, producer_id);
+        }
+    }
+
+    /// Rejects a partition's pending verifications because this replica lost leadership or the partition was
+    /// deleted.
+    pub(crate) fn end_admissions(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let of_group = self.admissions.asked.range((group, i64::MIN)..=(group, i64::MAX));
+        let producers: Vec<i64> = of_group.map(|((_, producer_id), _)| *producer_id).collect();
+        for producer_id in producers {
+            if let Some(asked) = self.admissions.asked.remove(&(group, producer_id)) {
+                context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
+                self.refuse_waiting(context, asked, ErrorCode::NotLeaderOrFollower);
+            }
+        }
+    }
+
+    fn refuse_waiting(&mut self, context: &mut ShardContext, asked: Asked, error: ErrorCode) {
+        for waiting in asked.waiting {
+            match waiting {
+                Waiting::Batch(batch) => {
+                    context.memory.held_bytes -= batch.bytes();
+                    let outcome = match error {
+                        ErrorCode::NotLeaderOrFollower => context.not_leader(batch.item.group),
+                        error => ProduceOutcome::refused(for_producer(error, &asked.transaction)),
+                    };
+                    context.expect_gaps(batch.item.group);
+                    self.item_decided(context, batch.slice, batch.place, outcome);
+                }
+                Waiting::Offsets(call, request) => {
+                    let response = request.refused(for_offsets(error, request.version));
+                    context.reply(call, Reply::Group(Box::new(response)));
+                }
+            }
+        }
+    }
+}
+
+/// Maps a verification error to the error for the producer. Older clients do not retry on coordinator errors,
+/// but do on NOT_ENOUGH_REPLICAS.
+fn for_producer(error: ErrorCode, transaction: &ProduceTransaction) -> ErrorCode {
+    match error {
+        ErrorCode::CoordinatorLoadInProgress
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::NotCoordinator => ErrorCode::NotEnoughReplicas,
+        ErrorCode::ConcurrentTransactions if !transaction.adds => ErrorCode::NotEnoughReplicas,
+        ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
+        ErrorCode::TransactionAbortable if !transaction.knows_abortable => ErrorCode::InvalidTxnState,
+        error => error,
+    }
+}
+
+fn for_offsets(error: ErrorCode, version: i16) -> ResponseError {
+    match error {
+        ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::ConcurrentTransactions
+        | ErrorCode::CoordinatorLoadInProgress => ResponseError::CoordinatorLoadInProgress,
+        ErrorCode::NotLeaderOrFollower => ResponseError::NotCoordinator,
+        ErrorCode::ProducerFenced => ResponseError::InvalidProducerEpoch,
+        ErrorCode::TransactionAbortable if version < OFFSETS_ADDED_FROM => ResponseError::InvalidTxnState,
+        error => ResponseError::try_from_code(error.code()).unwrap_or(ResponseError::UnknownServerError),
+    }
+}

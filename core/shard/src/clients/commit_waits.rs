@@ -1,0 +1,130 @@
+//! Delays requests whose response depends on the end of a partition log (core/docs/safety.md, rule 33). With
+//! write caching, a batch may be acknowledged *early*, that is, before it is committed. A later request must
+//! see that batch, so it waits for the commit. Runs on the shard of the partition's leader.
+//!
+//! Invariant: a request waits only for the batches that were acknowledged before it arrived. It fails with a
+//! retriable error if their commit takes too long.
+
+use std::collections::BTreeMap;
+
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{RaftGroupId, RaftIndex};
+
+use crate::Timer;
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Call, Reply, Request};
+
+/// Maximum wait for a commit, which normally takes milliseconds. A longer wait means that a disk has stalled,
+/// and the client should retry.
+const WAIT_MS_MAX: u64 = 1_000;
+
+#[derive(Debug)]
+struct Held {
+    request: Request,
+    since_ms: u64,
+    /// The entries that must be applied first.
+    missing: Vec<(RaftGroupId, RaftIndex)>,
+}
+
+/// The requests that wait for a commit.
+#[derive(Debug, Default)]
+pub(super) struct CommitWaits {
+    /// Whether this shard has acknowledged any batch early since startup.
+    pub(super) is_needed: bool,
+    held: BTreeMap<Call, Held>,
+}
+
+impl CommitWaits {
+    pub(super) fn count(&self) -> usize {
+        self.held.len()
+    }
+
+    /// Makes a delayed fetch return the available data as soon as it is served.
+    pub(super) fn hurry(&mut self, call: Call) {
+        if let Some(Request::Fetch(slice) | Request::FetchFrom { slice, .. }) =
+            self.held.get_mut(&call).map(|held| &mut held.request)
+        {
+            slice.max_wait_ms = 0;
+        }
+    }
+}
+
+impl ClientRequests {
+    /// Delays a request until its response would include all acknowledged batches. Returns the request if it
+    /// need not wait.
+    pub(crate) fn until_committed(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        request: Request,
+    ) -> Option<Request> {
+        if !self.commit_waits.is_needed || is_planted(Bug::LatestBehindAcknowledged) {
+            return Some(request);
+        }
+        let missing = uncommitted_for(context, &request);
+        if missing.is_empty() {
+            return Some(request);
+        }
+        if self.is_full(context) {
+            context.reply(call, Reply::Unavailable);
+            return None;
+        }
+        let since_ms = context.now.mono_ms;
+        context.set_timer(since_ms + WAIT_MS_MAX, Timer::Commit(call));
+        self.commit_waits.held.insert(call, Held { request, since_ms, missing });
+        None
+    }
+
+    /// Takes the requests whose entries are applied, or whose partitions are no longer led here.
+    pub(crate) fn take_committed(&mut self, context: &mut ShardContext) -> Vec<(Call, Request)> {
+        let is_met = |(group, index): &mut (RaftGroupId, RaftIndex)| {
+            let partition = context.partitions.get(group);
+            partition.is_none_or(|partition| partition.applied >= partition.early_acks.promised().min(*index))
+        };
+        let mut calls = Vec::new();
+        for (call, held) in &mut self.commit_waits.held {
+            while held.missing.pop_if(is_met).is_some() {}
+            calls.extend(held.missing.is_empty().then_some(*call));
+        }
+        let mut due = Vec::new();
+        for call in calls {
+            let Some(Held { mut request, since_ms, .. }) = self.commit_waits.held.remove(&call) else {
+                continue;
+            };
+            context.timers.remove(&(since_ms + WAIT_MS_MAX, Timer::Commit(call)));
+            if let Request::Fetch(slice) | Request::FetchFrom { slice, .. } = &mut request {
+                let waited_ms = u32::try_from(context.now.mono_ms - since_ms).unwrap_or(u32::MAX);
+                slice.max_wait_ms = slice.max_wait_ms.saturating_sub(waited_ms);
+            }
+            due.push((call, request));
+        }
+        due
+    }
+
+    pub(crate) fn commit_timed_out(&mut self, context: &mut ShardContext, call: Call) {
+        if self.commit_waits.held.remove(&call).is_some() {
+            context.reply(call, Reply::Unavailable);
+        }
+    }
+}
+
+/// Returns the acknowledged but unapplied entries that the response to a request must include.
+fn uncommitted_for(context: &ShardContext, request: &Request) -> Vec<(RaftGroupId, RaftIndex)> {
+    let of = |group: RaftGroupId| {
+        let partition = context.partitions.get(&group)?;
+        let promised = partition.early_acks.promised();
+        (promised > partition.applied).then_some((group, promised))
+    };
+    match request {
+        Request::ListOffsets(queries) => queries.iter().filter_map(|query| of(query.group)).collect(),
+        Request::DeleteRecords { items, .. } => items.iter().filter_map(|item| of(item.group)).collect(),
+        Request::Producers(groups) => groups.iter().copied().filter_map(of).collect(),
+        // Some clients stop reading when they reach the high watermark in a Fetch response, so that watermark
+        // must cover all acknowledged batches.
+        Request::Fetch(slice) | Request::FetchFrom { slice, .. } => {
+            slice.items.iter().filter_map(|item| of(item.group)).collect()
+        }
+        _ => Vec::new(),
+    }
+}

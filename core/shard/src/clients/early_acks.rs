@@ -1,0 +1,80 @@
+//! Acknowledges batches of topics with `write.caching` before they are committed (core/docs/safety.md, rule
+//! 33). Runs on the shard of the partition's leader.
+//!
+//! Such a batch waits in the same queue as a batch of any other topic. It is acknowledged either here or
+//! after the sync, whichever comes first. Each queue is served in order, so if one batch must wait for its
+//! commit, the batches behind it wait too.
+
+use std::collections::VecDeque;
+
+use chronik_raft::leadership::Leadership;
+use chronik_wal::batch;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::tail::Tail;
+use chronik_wal::types::{RaftGroupId, RaftIndex, Term};
+
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::partition::{Partition, Waiter, Waiting};
+
+impl ClientRequests {
+    /// Acknowledges the batches that are in all the required write caches. Called when the write cache of
+    /// this node or of a follower has received more entries of the Raft group.
+    pub(crate) fn acknowledge_early(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return };
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        let (now_ms, applied) = (context.now.mono_ms, partition.applied);
+        let Some(window_ms) = partition.write_caching_ms() else { return };
+        if !partition.early_acks.is_within(window_ms, applied, now_ms) {
+            return;
+        }
+        let (waits_for_all, waits_for_own) =
+            (!partition.waiters.is_empty(), !partition.local_waiters.is_empty());
+        let voter_count = context.voter_count(group);
+        let own = context.wal.cached_to(group, term).unwrap_or_default();
+        let by_all = match waits_for_all && context.in_sync_wanted(group) <= voter_count {
+            true => context.driver.held_by_all(group, own).unwrap_or_default(),
+            false => RaftIndex(0),
+        };
+        let by_own = if waits_for_own && !context.lacks_contact(group) { own } else { RaftIndex(0) };
+        let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
+        else {
+            return;
+        };
+        let count = |queue: &VecDeque<Waiter>, held: RaftIndex| {
+            let is_due =
+                |waiter: &&Waiter| waiter.index <= held && may_be_early(partition, tail, waiter, term);
+            queue.iter().take_while(is_due).count()
+        };
+        let (all_count, own_count) =
+            (count(&partition.waiters, by_all), count(&partition.local_waiters, by_own));
+        let mut due = std::mem::take(&mut self.early_due);
+        due.extend(partition.waiters.drain(..all_count));
+        due.extend(partition.local_waiters.drain(..own_count));
+        // With one replica, `acks=1` gives the same guarantee as `acks=all`.
+        let promised = &due[..if voter_count == 1 { due.len() } else { all_count }];
+        if let Some(newest) = promised.iter().map(|waiter| waiter.index).max() {
+            partition.early_acks.promise(newest);
+            self.commit_waits.is_needed = true;
+        }
+        if let Some(newest) = due.iter().map(|waiter| waiter.index).max() {
+            partition.early_acks.note(newest, now_ms);
+        }
+        context.metrics.early_acks.add(due.len() as u64);
+        for waiter in due.drain(..) {
+            self.produce_decided(context, group, waiter.who, true);
+        }
+        self.early_due = due;
+    }
+}
+
+/// Returns whether a waiter may be acknowledged early: it must wait for a produced, non-transactional batch,
+/// and the number of uncommitted records must stay below `flush.messages`.
+fn may_be_early(partition: &Partition, tail: &Tail, waiter: &Waiter, term: Term) -> bool {
+    if waiter.term != term || !matches!(waiter.who, Waiting::Produce { .. }) {
+        return false;
+    }
+    let Some(Ok(info)) = tail.entry(waiter.index).map(|entry| batch::peek(&entry.data)) else { return false };
+    (!info.is_transactional() || is_planted(Bug::TransactionAcknowledgedEarly))
+        && info.next_offset().0 - partition.high_watermark.0 < partition.config.flush_messages
+}

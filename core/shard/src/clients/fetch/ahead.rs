@@ -1,0 +1,131 @@
+//! Read-ahead: while a response with part of a backlog is sent, the next part is read and verified. Part of
+//! the shard's [`ClientRequests`].
+//!
+//! Invariants (core/docs/safety.md, rule 7):
+//! - A fetch uses the result of a read-ahead only if its own read could have returned the same batches: they
+//!   must be from the same segment, and within the fetch's offset and byte limits. Otherwise, or if the
+//!   read-ahead failed, the fetch does its own read.
+//! - A node holds a bounded number of read-aheads, each for at most a few seconds.
+
+use chronik_wal::partition::{FileDone, ReadBatches};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::{FILE_READ_BYTES_MAX, FileRead};
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::FetchItem;
+use crate::{Job, JobOwner};
+
+/// Maximum number of read-aheads across all shards: half of the node's read buffers. Each shard may always
+/// have one.
+const NODE_READS_MAX: usize = 16;
+
+/// Read-aheads use at most the shard's fetch memory divided by this number.
+const MEMORY_PART: u64 = 16;
+
+/// A read-ahead that no fetch claims within this time is dropped.
+const KEPT_MS: u64 = 3_000;
+
+/// The read-aheads of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct ReadsAhead(Vec<ReadAhead>);
+
+#[derive(Debug)]
+struct ReadAhead {
+    number: u64,
+    group: RaftGroupId,
+    from: KafkaOffset,
+    segment: Option<u64>,
+    begun_ms: u64,
+    /// `None` while the read is running; `Some(None)` if it failed.
+    outcome: Option<Option<ReadBatches>>,
+    /// The fetch read that has claimed this read-ahead.
+    wanted_by: Option<FileRead>,
+}
+
+impl ReadAhead {
+    fn is_due(&self) -> bool {
+        self.outcome.is_some() && self.wanted_by.is_some()
+    }
+}
+
+impl ReadsAhead {
+    /// Starts a read-ahead of the batches that follow `read`, if `read` came close to its size limit and a
+    /// backlog remains.
+    pub(super) fn follow(&mut self, context: &mut ShardContext, item: &FetchItem, read: &ReadBatches) {
+        let max_bytes = FILE_READ_BYTES_MAX.min(item.max_bytes as usize);
+        // A read that the response size limit cut short is not followed up, because the next read would be
+        // cut short too.
+        let is_full = read.data.len() * 2 > max_bytes;
+        let is_backlog = read.left_bytes.min(read.data.len() as u64) >= context.limits.read_ahead_from_bytes;
+        let by_memory = context.limits.fetch_bytes_max / MEMORY_PART / FILE_READ_BYTES_MAX as u64;
+        let count_max = (NODE_READS_MAX / usize::from(context.shard_count)).min(by_memory as usize).max(1);
+        if !is_full || !is_backlog || self.0.len() >= count_max || !context.serves() {
+            return;
+        }
+        let (group, from) = (item.group, read.next_offset);
+        let Some(partition) = context.partitions.get(&group) else { return };
+        let Some(job) = partition.files.read_for_consumer(from, partition.high_watermark, max_bytes, false)
+        else {
+            return;
+        };
+        let (segment, number, begun_ms) =
+            (partition.files.segment_id(from), context.number(), context.now.mono_ms);
+        self.0.push(ReadAhead { number, group, from, segment, begun_ms, outcome: None, wanted_by: None });
+        context.start_job(JobOwner::ReadAhead(number), Job::File(job));
+    }
+
+    /// Claims a matching read-ahead for `read`. Returns whether there is one.
+    pub(super) fn claim(&mut self, read: FileRead) -> bool {
+        let is_it = |ahead: &&mut ReadAhead| {
+            (ahead.group, ahead.from) == (read.group, read.from) && ahead.wanted_by.is_none()
+        };
+        self.0.iter_mut().find(is_it).map(|ahead| ahead.wanted_by = Some(read)).is_some()
+    }
+
+    /// Drops the reads that have waited too long for a fetch.
+    fn expire(&mut self, now_ms: u64) {
+        self.0.retain(|ahead| {
+            ahead.outcome.is_none() || ahead.wanted_by.is_some() || now_ms < ahead.begun_ms + KEPT_MS
+        });
+    }
+
+    /// Takes a read-ahead that has completed and is claimed.
+    fn take_due(&mut self) -> Option<(FileRead, Option<u64>, Option<ReadBatches>)> {
+        let at = self.0.iter().position(ReadAhead::is_due)?;
+        let ReadAhead { segment, outcome, wanted_by, .. } = self.0.remove(at);
+        Some((wanted_by?, segment, outcome?))
+    }
+}
+
+impl ClientRequests {
+    /// Handles a completed read-ahead.
+    pub(crate) fn read_ahead_done(&mut self, number: u64, done: FileDone) {
+        let FileDone::Read(result) = done else { return };
+        if let Some(ahead) = self.reads_ahead.0.iter_mut().find(|ahead| ahead.number == number) {
+            ahead.outcome = Some(result.ok());
+        }
+    }
+
+    /// Returns whether [`Self::use_reads_ahead`] has a result to deliver.
+    pub(crate) fn has_read_ahead_due(&self) -> bool {
+        self.reads_ahead.0.iter().any(ReadAhead::is_due)
+    }
+
+    /// Gives the fetches the batches that were read ahead for them. Called in every step of the shard.
+    pub(crate) fn use_reads_ahead(&mut self, context: &mut ShardContext) {
+        self.reads_ahead.expire(context.now.mono_ms);
+        while let Some((wanted, segment, read)) = self.reads_ahead.take_due() {
+            let present = context.partitions.get(&wanted.group).and_then(|p| p.files.segment_id(wanted.from));
+            let fits = |read: &ReadBatches| {
+                (present == segment || is_planted(Bug::AheadOfOldSegment))
+                    && (1..=wanted.max_bytes).contains(&read.data.len())
+                    && read.next_offset <= wanted.below
+            };
+            let read = read.filter(fits);
+            context.metrics.read_ahead_bytes.add(read.as_ref().map_or(0, |read| read.data.len() as u64));
+            self.item_read(context, wanted.fetch, wanted.item, read.map(Ok));
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Computes the bytes available to a fetch. This amount, not the size of the response, decides whether the
+//! fetch waits.
+//!
+//! As in Kafka, a fetch waits while its partitions together have fewer than `min_bytes` available. Each
+//! partition counts up to its own size limit. A fetch that reads an older segment of a partition is far
+//! behind and does not wait. The response may hold less than is available, because it contains only whole
+//! batches, and the result of at most one file read per partition.
+
+use chronik_wal::partition::ReadBatches;
+use chronik_wal::types::KafkaOffset;
+
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{FetchItem, FetchSlice, Isolation};
+
+/// The part of a segment file that follows the batches that were read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rest {
+    bytes: u64,
+    /// The end offset of the file. Later records are in the tail.
+    end: KafkaOffset,
+}
+
+impl Rest {
+    pub(crate) fn of(read: &ReadBatches) -> Self {
+        Self { bytes: read.left_bytes, end: read.segment_end }
+    }
+}
+
+impl ClientRequests {
+    /// Returns the bytes that count towards `min_bytes` for an item of which `read_bytes` were read. `rest`
+    /// is `None` for a read from the tail.
+    pub(crate) fn found_for(
+        &self,
+        context: &ShardContext,
+        slice: &FetchSlice,
+        item: &FetchItem,
+        read_bytes: usize,
+        rest: Option<Rest>,
+    ) -> u64 {
+        let (read_bytes, wanted) = (read_bytes as u64, u64::from(slice.min_bytes));
+        // Fast path for most fetches: if any record satisfies the client, there is no need to inspect the
+        // log.
+        if read_bytes >= wanted || wanted <= 1 {
+            return read_bytes;
+        }
+        let (Some(partition), Some(tail)) =
+            (context.partitions.get(&item.group), context.driver.tail(item.group))
+        else {
+            return read_bytes;
+        };
+        let below = match slice.isolation {
+            Isolation::ReadUncommitted => partition.high_watermark,
+            Isolation::ReadCommitted => partition.last_stable_offset(),
+        };
+        if item.offset >= below {
+            return read_bytes;
+        }
+        // If there is a gap between the end of the file and the start of the tail, many entries were written
+        // to files after the read, so the fetch is far behind.
+        let is_behind = partition.files.is_in_older_segment(item.offset)
+            || rest.is_some_and(|rest| rest.end < tail.first_offset());
+        if is_behind && read_bytes > 0 {
+            return wanted;
+        }
+        let max_bytes = u64::from(item.max_bytes);
+        let there = match rest {
+            Some(rest) => {
+                let in_file = read_bytes + rest.bytes;
+                in_file + tail.bytes_between(rest.end, below, max_bytes.saturating_sub(in_file))
+            }
+            None => tail.bytes_between(item.offset, below, max_bytes),
+        };
+        read_bytes.max(there.min(max_bytes))
+    }
+}

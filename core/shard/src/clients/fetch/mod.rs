@@ -1,0 +1,563 @@
+//! Fetch on the shard that owns the partitions: reads records, and waits for more if there are too few.
+//!
+//! A waiting fetch is registered with each of its partitions. When a high watermark moves, only that
+//! partition is read again. The decision to wait and the registration happen in one step on the owning shard,
+//! so no wake-up is lost. Records below the tail are read by a helper thread, and the fetch is evaluated when
+//! its last read completes. Batches that compaction has emptied are skipped (`skipping.rs`). A backlog is
+//! read ahead (`ahead.rs`).
+
+mod ahead;
+mod found;
+mod skipping;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_net_codec::ErrorCode;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::partition::{FileDone, FilesError, ReadBatches};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+
+pub(super) use self::ahead::ReadsAhead;
+use self::found::Rest;
+use self::skipping::{end_marker, hide_empty, skip_to};
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Call, FetchItem, FetchOutcome, FetchSlice, LeaderHint, Reply, Request};
+use crate::partition::Partition;
+use crate::partition::read::{LeaderLog, Reading, Source};
+use crate::{Job, JobOwner, Timer};
+
+/// Maximum size of one file read, so that little data is loaded for a slow client.
+const FILE_READ_BYTES_MAX: usize = 1 << 20;
+
+/// A read from files for one item of a fetch.
+#[derive(Clone, Copy, Debug)]
+struct FileRead {
+    fetch: u64,
+    item: usize,
+    group: RaftGroupId,
+    from: KafkaOffset,
+    below: KafkaOffset,
+    max_bytes: usize,
+    at_least_one: bool,
+}
+
+/// A fetch that is being read, or waits for records.
+#[derive(Debug)]
+pub struct PendingFetch {
+    call: Call,
+    slice: FetchSlice,
+    /// The client's rack, if it sent one.
+    rack: Option<Arc<str>>,
+    outcomes: Vec<FetchOutcome>,
+    /// Bytes that count towards `min_bytes`, per item.
+    found: Vec<u64>,
+    /// The sum of `found` as last published to the other shards.
+    told: u64,
+    reads: usize,
+    /// This fetch's contribution to the shard's `fetch_bytes`.
+    held_bytes: u64,
+    deadline_ms: u64,
+    registered: bool,
+    now: bool,
+    /// Items to read again, because their segment was deleted or had no visible records.
+    gone: Vec<usize>,
+    /// Items whose offset has been advanced past empty batches.
+    skipped: BTreeSet<usize>,
+}
+
+impl PendingFetch {
+    fn bytes(&self) -> usize {
+        self.outcomes.iter().map(FetchOutcome::bytes).sum()
+    }
+
+    /// Returns the bytes that this shard and the other shards have found for the request.
+    fn found_bytes(&mut self) -> u64 {
+        let found = self.found.iter().fold(0, |sum: u64, bytes| sum.saturating_add(*bytes));
+        let before = std::mem::replace(&mut self.told, found);
+        self.slice.elsewhere.as_ref().map_or(found, |elsewhere| elsewhere.change(before, found))
+    }
+
+    fn decided(&mut self, now_ms: u64) -> bool {
+        let urgent = |outcome: &FetchOutcome| {
+            outcome.error != ErrorCode::None || outcome.diverging.is_some() || outcome.preferred.is_some()
+        };
+        self.now
+            || now_ms >= self.deadline_ms
+            || self.outcomes.iter().any(urgent)
+            || self.found_bytes() >= u64::from(self.slice.min_bytes)
+    }
+}
+
+impl ClientRequests {
+    pub(crate) fn fetch(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        mut slice: FetchSlice,
+        rack: Option<Arc<str>>,
+    ) {
+        if self.is_full(context) {
+            return context.reply(call, Reply::Unavailable);
+        }
+        if !context.serves() {
+            return self.refuse_fetch(context, call, &slice);
+        }
+        // A fetch may use half of the remaining fetch memory, so that some is always left for the next fetch.
+        // The first batch is returned regardless of this limit.
+        let allowance = context.limits.fetch_bytes_max.saturating_sub(self.fetch_bytes) / 2;
+        slice.max_bytes = slice.max_bytes.min(u32::try_from(allowance.max(1)).unwrap_or(u32::MAX));
+        slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
+        let number = context.number();
+        let deadline_ms = context.now.mono_ms + u64::from(slice.max_wait_ms);
+        let mut budget = slice.max_bytes as usize;
+        let mut empty_so_far = true;
+        let mut reads = Vec::new();
+        let mut outcomes = Vec::with_capacity(slice.items.len());
+        let mut skipped = BTreeSet::new();
+        for (place, item) in slice.items.iter_mut().enumerate() {
+            let (asked, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
+            let reading = Reading { isolation: slice.isolation, max_bytes, at_least_one: empty_so_far };
+            let outcome = match self.read_visible(context, item, &reading, rack.as_deref()) {
+                Source::Done(outcome) | Source::Memory(outcome) => outcome,
+                Source::Files { outcome, from, below } => {
+                    let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
+                    let (fetch, group, at_least_one) = (number, item.group, empty_so_far);
+                    reads.push(FileRead { fetch, item: place, group, from, below, max_bytes, at_least_one });
+                    budget = budget.saturating_sub(max_bytes);
+                    empty_so_far = false;
+                    outcome
+                }
+            };
+            if item.offset != asked {
+                skipped.insert(place);
+            }
+            budget = budget.saturating_sub(outcome.bytes());
+            empty_so_far &= outcome.records.is_empty();
+            outcomes.push(outcome);
+        }
+        let unsure = self.beyond_what_is_sure(context, &slice, &outcomes);
+        if !unsure.is_empty() {
+            let request = match rack {
+                Some(rack) => Request::FetchFrom { slice, rack },
+                None => Request::Fetch(slice),
+            };
+            return self.wait_for_contact(context, call, request, unsure);
+        }
+        let items = slice.items.iter().zip(&outcomes);
+        let found = items
+            .map(|(item, outcome)| self.found_for(context, &slice, item, outcome.bytes(), None))
+            .collect();
+        let pending = PendingFetch {
+            call,
+            slice,
+            rack,
+            outcomes,
+            found,
+            told: 0,
+            reads: 0,
+            held_bytes: 0,
+            deadline_ms,
+            registered: false,
+            now: false,
+            gone: Vec::new(),
+            skipped,
+        };
+        self.fetches.insert(number, pending);
+        self.fetch_calls.insert(call, number);
+        reads.into_iter().for_each(|read| self.start_read(context, read));
+        self.decide_fetch(context, number);
+    }
+
+    /// Returns the Raft groups for which the fetch offset is beyond the log end while this leader lacks
+    /// quorum contact. The client may have read higher offsets from a newer leader, and OFFSET_OUT_OF_RANGE
+    /// would make it reset its position (core/docs/safety.md, rule 23).
+    fn beyond_what_is_sure(
+        &self,
+        context: &ShardContext,
+        slice: &FetchSlice,
+        outcomes: &[FetchOutcome],
+    ) -> BTreeSet<RaftGroupId> {
+        let refused =
+            slice.items.iter().zip(outcomes).filter(|(_, out)| out.error == ErrorCode::OffsetOutOfRange);
+        let beyond = refused.map(|(item, _)| item).filter(|item| {
+            context.driver.log_end_offset(item.group).is_some_and(|end| item.offset > end)
+                && context.lacks_contact(item.group)
+        });
+        beyond.map(|item| item.group).collect()
+    }
+
+    /// Rejects a fetch because this node is shutting down, and reports the new leaders.
+    fn refuse_fetch(&mut self, context: &mut ShardContext, call: Call, slice: &FetchSlice) {
+        let outcomes: Vec<_> =
+            slice.items.iter().map(|item| self.fetch_elsewhere(context, item.group)).collect();
+        let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
+        context.reply(call, if is_any_led { Reply::Fetch(outcomes) } else { Reply::Unavailable });
+    }
+
+    fn fetch_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> FetchOutcome {
+        let mut refused = FetchOutcome::refused(ErrorCode::NotLeaderOrFollower);
+        (refused.leader, refused.is_orphaned) = context.leader_elsewhere(group);
+        refused
+    }
+
+    /// Reads an item, advancing its offset as long as the tail has only empty batches at that offset.
+    fn read_visible(
+        &self,
+        context: &ShardContext,
+        item: &mut FetchItem,
+        reading: &Reading,
+        rack: Option<&str>,
+    ) -> Source {
+        loop {
+            let mut source = self.read_item(context, item, reading, rack);
+            let Source::Memory(outcome) = &mut source else { return source };
+            match hide_empty(&mut outcome.records, item.offset) {
+                Some(next) => skip_to(item, next),
+                None => return source,
+            }
+        }
+    }
+
+    fn read_item(
+        &self,
+        context: &ShardContext,
+        item: &FetchItem,
+        reading: &Reading,
+        rack: Option<&str>,
+    ) -> Source {
+        let Some(partition) = context.partitions.get(&item.group) else {
+            return Source::Done(FetchOutcome::refused(context.absence(item.group)));
+        };
+        if let (Some(Leadership::Follower { term, .. }), Some(tail), Some(_)) =
+            (context.driver.leadership(item.group), context.driver.tail(item.group), rack)
+        {
+            let log = LeaderLog { term, tail, end: partition.high_watermark };
+            return self.name_leader(context, item.group, partition.read_follower(item, reading, &log));
+        }
+        let (Some(Leadership::Leader { term }), Some(tail)) =
+            (context.driver.leadership(item.group), context.driver.tail(item.group))
+        else {
+            return Source::Done(self.fetch_elsewhere(context, item.group));
+        };
+        if let Some(preferred) =
+            rack.and_then(|rack| self.replica_near(context, partition, rack, item.offset))
+        {
+            let elsewhere = Source::Done(partition.read_elsewhere(item, term, preferred));
+            return self.name_leader(context, item.group, elsewhere);
+        }
+        let end = context.driver.log_end_offset(item.group).unwrap_or_default();
+        let source = partition.read(item, reading, &LeaderLog { term, tail, end });
+        self.name_leader(context, item.group, source)
+    }
+
+    /// Adds the current leader to the outcome if the client's leader epoch is stale.
+    fn name_leader(&self, context: &ShardContext, group: RaftGroupId, mut source: Source) -> Source {
+        if let Source::Done(outcome) = &mut source
+            && matches!(outcome.error, ErrorCode::FencedLeaderEpoch)
+        {
+            outcome.leader = match context.driver.leadership(group) {
+                Some(Leadership::Leader { term }) => {
+                    Some(LeaderHint { node: context.node, epoch: term.leader_epoch() })
+                }
+                _ => context.leader_hint(group),
+            };
+        }
+        source
+    }
+
+    /// Returns an in-sync replica in the client's rack from which the client should fetch this offset.
+    /// Returns `None` if this node is in the client's rack itself, or the rack-aware replica selector is
+    /// disabled.
+    fn replica_near(
+        &self,
+        context: &ShardContext,
+        partition: &Partition,
+        rack: &str,
+        offset: KafkaOffset,
+    ) -> Option<NodeId> {
+        let brokers = &context.snapshot.brokers;
+        let is_near =
+            |node: &NodeId| brokers.get(node).and_then(|broker| broker.rack.as_deref()) == Some(rack);
+        if !context.config.rack_aware_replica_selector
+            || is_near(&context.node)
+            || offset > partition.high_watermark
+        {
+            return None;
+        }
+        let in_sync = partition.in_sync.nodes().iter();
+        in_sync.copied().find(|node| is_near(node) && context.nodes_up.contains(node))
+    }
+
+    fn start_read(&mut self, context: &mut ShardContext, read: FileRead) {
+        let FileRead { fetch, item, group, from, below, max_bytes, at_least_one } = read;
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        partition.files_read_at_ms = Some(context.now.mono_ms);
+        let Some(job) = partition.files.read_for_consumer(from, below, max_bytes, at_least_one) else {
+            return;
+        };
+        if let Some(pending) = self.fetches.get_mut(&fetch) {
+            pending.reads += 1;
+        }
+        if !self.reads_ahead.claim(read) {
+            context.start_job(JobOwner::Fetch { fetch, item }, Job::File(job));
+        }
+    }
+
+    /// Handles a completed file read.
+    pub(crate) fn fetch_read(
+        &mut self,
+        context: &mut ShardContext,
+        fetch: u64,
+        place: usize,
+        done: FileDone,
+    ) {
+        let FileDone::Read(result) = done else { return };
+        self.item_read(context, fetch, place, Some(result));
+    }
+
+    /// Applies the result of a read. If `result` is `None`, the item is read again.
+    fn item_read(
+        &mut self,
+        context: &mut ShardContext,
+        fetch: u64,
+        place: usize,
+        result: Option<Result<ReadBatches, FilesError>>,
+    ) {
+        let Some(pending) = self.fetches.get_mut(&fetch) else { return };
+        pending.reads -= 1;
+        let mut rest = None;
+        if let Some(outcome) = pending.outcomes.get_mut(place) {
+            match result {
+                Some(Ok(read))
+                    if read.data.is_empty() && read.next_offset > pending.slice.items[place].offset =>
+                {
+                    skip_to(&mut pending.slice.items[place], read.next_offset);
+                    pending.skipped.insert(place);
+                    pending.gone.push(place);
+                }
+                Some(Ok(read)) => {
+                    self.reads_ahead.follow(context, &pending.slice.items[place], &read);
+                    rest = Some(Rest::of(&read));
+                    outcome.records = vec![read.data];
+                }
+                // The segment was deleted meanwhile. Read the item again; its offset is then below the log
+                // start.
+                Some(Err(FilesError::Gone { .. })) | None => pending.gone.push(place),
+                Some(Err(error)) => {
+                    // The disk layer logs a lack of file descriptors itself, with a rate limit.
+                    if !error.lacks_descriptor() {
+                        tracing::error!(%error, "reading a segment failed");
+                    }
+                    *outcome = FetchOutcome::refused(ErrorCode::KafkaStorageError);
+                }
+            }
+        }
+        self.count_found(context, fetch, place, rest);
+        self.read_gone(context, fetch);
+        self.decide_fetch(context, fetch);
+    }
+
+    /// Updates the bytes found for a fetch item after it was read again.
+    fn count_found(&mut self, context: &mut ShardContext, fetch: u64, place: usize, rest: Option<Rest>) {
+        let Some(pending) = self.fetches.get(&fetch) else { return };
+        let (item, outcome) = (&pending.slice.items[place], &pending.outcomes[place]);
+        let found = self.found_for(context, &pending.slice, item, outcome.bytes(), rest);
+        if let Some(pending) = self.fetches.get_mut(&fetch) {
+            pending.found[place] = found;
+        }
+    }
+
+    fn read_gone(&mut self, context: &mut ShardContext, fetch: u64) {
+        let Some(pending) = self.fetches.get_mut(&fetch) else { return };
+        for place in std::mem::take(&mut pending.gone) {
+            let group =
+                self.fetches.get(&fetch).and_then(|pending| pending.slice.items.get(place)).map(|i| i.group);
+            if let Some(group) = group {
+                self.read_again(context, fetch, &[group]);
+            }
+        }
+    }
+
+    pub(crate) fn decide_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
+        let now_ms = context.now.mono_ms;
+        let Some(pending) = self.fetches.get_mut(&fetch) else { return };
+        let reading_bytes = (pending.reads * FILE_READ_BYTES_MAX).min(pending.slice.max_bytes as usize);
+        let held_bytes = (pending.bytes() + reading_bytes) as u64;
+        self.fetch_bytes =
+            self.fetch_bytes + held_bytes - std::mem::replace(&mut pending.held_bytes, held_bytes);
+        if pending.reads > 0 {
+            return;
+        }
+        if pending.decided(now_ms) {
+            return self.finish_fetch(context, fetch);
+        }
+        self.register_fetch(context, fetch);
+    }
+
+    fn register_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
+        let Some(pending) = self.fetches.get_mut(&fetch) else { return };
+        if std::mem::replace(&mut pending.registered, true) {
+            return;
+        }
+        let deadline_ms = pending.deadline_ms;
+        for item in &pending.slice.items {
+            if let Some(partition) = context.partitions.get_mut(&item.group) {
+                partition.fetch_waiters.insert(fetch);
+            }
+        }
+        context.set_timer(deadline_ms, Timer::Fetch(fetch));
+    }
+
+    fn finish_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
+        let Some(mut pending) = self.fetches.remove(&fetch) else { return };
+        self.fetch_calls.remove(&pending.call);
+        self.fetch_bytes -= pending.held_bytes;
+        // ORDER: filter the list of aborted transactions only when all reads have completed. A read in flight
+        // could still return records that belong to those transactions.
+        pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
+        for place in &pending.skipped {
+            let (item, outcome) = (&pending.slice.items[*place], &mut pending.outcomes[*place]);
+            if outcome.error == ErrorCode::None && outcome.bytes() == 0 {
+                let partition = context.partitions.get(&item.group);
+                outcome.records =
+                    partition.and_then(|partition| end_marker(partition, item.offset)).into_iter().collect();
+            }
+        }
+        if pending.registered {
+            context.timers.remove(&(pending.deadline_ms, Timer::Fetch(fetch)));
+            for item in &pending.slice.items {
+                if let Some(partition) = context.partitions.get_mut(&item.group) {
+                    partition.fetch_waiters.remove(&fetch);
+                }
+            }
+        }
+        context.metrics.bytes_out.add(pending.bytes() as u64);
+        context.reply(pending.call, Reply::Fetch(pending.outcomes));
+    }
+
+    /// Completes a fetch with the available data, because it has timed out or another shard has found enough.
+    pub(crate) fn fetch_due(&mut self, context: &mut ShardContext, fetch: u64) {
+        let Some(pending) = self.fetches.get_mut(&fetch) else { return };
+        pending.now = true;
+        self.decide_fetch(context, fetch);
+    }
+
+    /// Completes every fetch with the available data, because the node is shutting down.
+    pub(crate) fn answer_fetches(&mut self, context: &mut ShardContext) {
+        let fetches: Vec<u64> = self.fetches.keys().copied().collect();
+        fetches.into_iter().for_each(|fetch| self.fetch_due(context, fetch));
+    }
+
+    /// Completes the fetches that wait for a partition that was removed from this shard.
+    pub(crate) fn partition_removed(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        fetches: BTreeSet<u64>,
+    ) {
+        for fetch in fetches {
+            self.read_again(context, fetch, &[group]);
+            self.decide_fetch(context, fetch);
+        }
+    }
+
+    pub(crate) fn fetch_now(&mut self, context: &mut ShardContext, call: Call) {
+        match self.fetch_calls.get(&call) {
+            Some(number) => self.fetch_due(context, *number),
+            None => self.commit_waits.hurry(call),
+        }
+    }
+
+    /// Rereads partitions whose high watermark, log start or leader has changed, for the fetches that wait on
+    /// them. A fetch is evaluated only after all its partitions are reread, so that one response includes
+    /// everything that was committed together.
+    pub(crate) fn wake_fetches(&mut self, context: &mut ShardContext, groups: &BTreeSet<RaftGroupId>) {
+        let mut woken: BTreeMap<u64, Vec<RaftGroupId>> = BTreeMap::new();
+        for (group, partition) in groups.iter().filter_map(|group| context.partitions.get_key_value(group)) {
+            partition.fetch_waiters.iter().for_each(|fetch| woken.entry(*fetch).or_default().push(*group));
+        }
+        for (fetch, groups) in woken {
+            self.read_again(context, fetch, &groups);
+            self.decide_fetch(context, fetch);
+        }
+    }
+
+    /// Reads the items of these Raft groups again, in request order. `groups` is sorted.
+    fn read_again(&mut self, context: &mut ShardContext, fetch: u64, groups: &[RaftGroupId]) {
+        let Some(pending) = self.fetches.get(&fetch) else { return };
+        let items = pending.slice.items.iter().enumerate();
+        let places = items.filter(|(_, item)| groups.binary_search(&item.group).is_ok());
+        let places: Vec<usize> = places.map(|(place, _)| place).collect();
+        let mut bytes = pending.bytes();
+        for place in places {
+            bytes = self.read_item_again(context, fetch, place, bytes);
+        }
+    }
+
+    /// Reads one item again. `bytes` is the total that the whole fetch holds or is reading. Returns the
+    /// updated total.
+    fn read_item_again(
+        &mut self,
+        context: &mut ShardContext,
+        fetch: u64,
+        place: usize,
+        bytes: usize,
+    ) -> usize {
+        let Some(pending) = self.fetches.get(&fetch) else { return bytes };
+        let others = bytes - pending.outcomes[place].bytes();
+        let mut item = pending.slice.items[place];
+        let max_bytes =
+            (pending.slice.max_bytes as usize).saturating_sub(others).min(item.max_bytes as usize);
+        let reading = Reading { isolation: pending.slice.isolation, max_bytes, at_least_one: others == 0 };
+        let source = self.read_visible(context, &mut item, &reading, pending.rack.as_deref());
+        if let Some(pending) = self.fetches.get_mut(&fetch)
+            && std::mem::replace(&mut pending.slice.items[place], item).offset != item.offset
+        {
+            pending.skipped.insert(place);
+        }
+        match source {
+            Source::Done(outcome) | Source::Memory(outcome) => {
+                let bytes = others + outcome.bytes();
+                if let Some(pending) = self.fetches.get_mut(&fetch) {
+                    pending.outcomes[place] = outcome;
+                }
+                self.count_found(context, fetch, place, None);
+                bytes
+            }
+            Source::Files { outcome, from, below } => {
+                if let Some(pending) = self.fetches.get_mut(&fetch) {
+                    pending.outcomes[place] = outcome;
+                }
+                let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
+                let (group, at_least_one) = (item.group, others == 0);
+                self.start_read(
+                    context,
+                    FileRead { fetch, item: place, group, from, below, max_bytes, at_least_one },
+                );
+                others + max_bytes
+            }
+        }
+    }
+}
+
+/// Trims the outcomes of several shards to the size limit of one response, in request order. The first batch
+/// of the first partition with records is always kept (KIP-74).
+pub fn trim(outcomes: &mut [FetchOutcome], max_bytes: usize) {
+    let mut budget = max_bytes;
+    let mut first = true;
+    for outcome in outcomes {
+        let bytes = outcome.bytes();
+        if bytes <= budget {
+            budget -= bytes;
+        } else if first {
+            outcome.records.truncate(1);
+            budget = budget.saturating_sub(outcome.bytes());
+        } else {
+            outcome.records = Vec::<Bytes>::new();
+        }
+        first &= outcome.records.is_empty();
+    }
+}

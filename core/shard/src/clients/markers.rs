@@ -1,0 +1,155 @@
+//! Transaction markers: the partition leader writes a commit or abort marker at the request of the
+//! transaction coordinator or of `kafka-transactions.sh abort`.
+//!
+//! A marker is an ordinary batch, and is acknowledged when its entry is applied. If the coordinator retries
+//! while the marker is in flight, the retry waits for the same entry.
+
+use std::collections::BTreeMap;
+
+use chronik_net_codec::ErrorCode;
+use chronik_raft::driver::Proposal;
+use chronik_wal::batch;
+use chronik_wal::entry::EntryKind;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::producer_state::MarkerRefusal;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Call, MarkerItem, PeerMessage, Reply, TransactionMessage};
+use crate::partition::{Waiter, Waiting};
+
+/// The requester of a marker.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MarkerAsker {
+    /// The coordinator of the transaction.
+    Coordinator {
+        /// Its node.
+        node: NodeId,
+        /// Its partition.
+        group: RaftGroupId,
+        /// An opaque value to return in the response.
+        token: u64,
+    },
+    /// A client, with the number of its request and the marker's index in that request.
+    Client { request: u64, place: usize },
+}
+
+#[derive(Debug)]
+struct Written {
+    item: MarkerItem,
+    askers: Vec<MarkerAsker>,
+}
+
+/// A client request in which some markers have no outcome yet.
+#[derive(Debug)]
+struct MarkerRequest {
+    call: Call,
+    outcomes: Vec<Option<ErrorCode>>,
+}
+
+/// The markers in flight.
+#[derive(Debug, Default)]
+pub(super) struct Markers {
+    /// Proposed markers, by partition, producer id and marker number.
+    written: BTreeMap<(RaftGroupId, i64, u64), Written>,
+    requests: BTreeMap<u64, MarkerRequest>,
+}
+
+impl ClientRequests {
+    /// Handles a client's request to write markers.
+    pub(crate) fn write_markers(&mut self, context: &mut ShardContext, call: Call, items: &[MarkerItem]) {
+        if self.is_full(context) {
+            return context.reply(call, Reply::Unavailable);
+        }
+        let request = context.number();
+        self.markers.requests.insert(request, MarkerRequest { call, outcomes: vec![None; items.len()] });
+        for (place, item) in items.iter().enumerate() {
+            self.write_marker(context, *item, MarkerAsker::Client { request, place });
+        }
+        if items.is_empty() {
+            self.markers.requests.remove(&request);
+            context.reply(call, Reply::Markers(Vec::new()));
+        }
+    }
+
+    /// Writes a marker, and answers the requester when it is committed.
+    pub(crate) fn write_marker(&mut self, context: &mut ShardContext, item: MarkerItem, asker: MarkerAsker) {
+        let (group, producer_id) = (item.group, item.producer.id);
+        let of_producer = (group, producer_id, 0)..=(group, producer_id, u64::MAX);
+        let mut of_producer = self.markers.written.range_mut(of_producer);
+        if let Some((_, written)) = of_producer.find(|(_, written)| written.item == item) {
+            return written.askers.push(asker);
+        }
+        match self.propose_marker(context, item) {
+            Ok(_) if is_planted(Bug::MarkerNotAwaited) => self.answer_marker(context, asker, ErrorCode::None),
+            Ok(number) => {
+                let written = Written { item, askers: vec![asker] };
+                self.markers.written.insert((group, producer_id, number), written);
+            }
+            Err(error) => self.answer_marker(context, asker, error),
+        }
+    }
+
+    fn propose_marker(&mut self, context: &mut ShardContext, item: MarkerItem) -> Result<u64, ErrorCode> {
+        let MarkerItem { group, producer, marker, version } = item;
+        let (partition, term) = context.led(group)?;
+        let checked = partition.producers.check_marker(producer.id, producer.epoch, marker, version);
+        checked.map_err(|refusal| match refusal {
+            MarkerRefusal::InvalidEpoch => ErrorCode::InvalidProducerEpoch,
+            MarkerRefusal::CoordinatorFenced => ErrorCode::TransactionCoordinatorFenced,
+        })?;
+        let mut data = marker.batch(producer.id, producer.epoch, context.now.wall_ms);
+        let is_full = !context.has_room(data.len() as u64) || context.takes_no_proposals(group, data.len());
+        if is_full || !context.serves() {
+            return Err(ErrorCode::NotEnoughReplicas);
+        }
+        let offset = context.driver.log_end_offset(group).unwrap_or_default();
+        batch::assign(&mut data, offset, term.leader_epoch());
+        let info = batch::peek(&data).map_err(|_| ErrorCode::UnknownServerError)?;
+        let proposal = Proposal { kind: EntryKind::Batch, data: data.freeze() };
+        let proposed = context.driver.propose(group, proposal);
+        let (index, term) = proposed.map_err(|_| ErrorCode::NotLeaderOrFollower)?;
+        context.memory.proposed_bytes += info.size_bytes as u64;
+        if let Some(partition) = context.partitions.get_mut(&group) {
+            partition.producers.propose_marker(&info, marker, version, index, term);
+        }
+        let number = context.number();
+        context.wait_for(
+            group,
+            Waiter { index, term, who: Waiting::Marker { producer_id: producer.id, number } },
+        );
+        Ok(number)
+    }
+
+    /// Called when a marker is committed or is known to be lost.
+    pub(crate) fn marker_decided(
+        &mut self,
+        context: &mut ShardContext,
+        (group, producer_id, number): (RaftGroupId, i64, u64),
+        is_applied: bool,
+    ) {
+        let Some(written) = self.markers.written.remove(&(group, producer_id, number)) else { return };
+        let error = if is_applied { ErrorCode::None } else { ErrorCode::NotLeaderOrFollower };
+        written.askers.into_iter().for_each(|asker| self.answer_marker(context, asker, error));
+    }
+
+    fn answer_marker(&mut self, context: &mut ShardContext, asker: MarkerAsker, error: ErrorCode) {
+        match asker {
+            MarkerAsker::Coordinator { node, group, token } => {
+                let message = TransactionMessage::Ended { token, error };
+                context.tell(node, PeerMessage::Transaction { group, message });
+            }
+            MarkerAsker::Client { request, place } => {
+                let Some(pending) = self.markers.requests.get_mut(&request) else { return };
+                pending.outcomes[place] = Some(error);
+                let outcomes: Option<Vec<ErrorCode>> = pending.outcomes.iter().copied().collect();
+                if let Some(outcomes) = outcomes {
+                    let call = pending.call;
+                    self.markers.requests.remove(&request);
+                    context.reply(call, Reply::Markers(outcomes));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Pending client requests: produce, fetch and offset requests.
+//!
+//! ```text
+//! produce ─▶ stalled (no capacity) ─▶ opening (being validated) ─▶ held (Raft takes no proposals) ─▶ proposed ─▶ acks ─▶ reply
+//!                                                                    ├─▶ doubted (out of sequence) ─▶ quorum contact ─┤
+//!                                                                    └─▶ begins a transaction ─▶ verification ────────┘
+//! fetch ─▶ read from memory or files ─▶ reply if enough; else wait until the high watermark moves or the fetch times out
+//! ```
+//! Invariants: every request has a deadline and gets exactly one reply. Data that waits in memory counts
+//! against the shard's memory budget.
+
+mod acks;
+mod admissions;
+mod commit_waits;
+mod early_acks;
+mod fetch;
+mod markers;
+mod offsets;
+mod opening;
+mod produce;
+mod producers;
+mod quorum_check;
+mod waiting_batches;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use chronik_wal::types::RaftGroupId;
+
+pub use self::fetch::trim;
+pub(crate) use self::markers::MarkerAsker;
+pub use self::offsets::special;
+pub use self::opening::{OpenJob, Opened};
+
+use self::admissions::Admissions;
+use self::commit_waits::CommitWaits;
+use self::fetch::{PendingFetch, ReadsAhead};
+use self::markers::Markers;
+use self::offsets::{PendingDelete, PendingOffsets};
+use self::opening::Opening;
+use self::produce::{PendingProduce, Stalled};
+use self::quorum_check::Contacts;
+use self::waiting_batches::{DoubtedBatches, HeldBatches};
+use super::context::ShardContext;
+use super::message::Call;
+use super::partition::Waiter;
+
+/// The pending client requests of a shard.
+#[derive(Default)]
+pub(super) struct ClientRequests {
+    produces: BTreeMap<u64, PendingProduce>,
+    /// Produce requests with batches that wait for memory or WAL space, in arrival order.
+    stalled: VecDeque<Stalled>,
+    /// The time since which the first stalled request has been waiting.
+    no_room_since_ms: Option<u64>,
+    opening: Opening,
+    held: HeldBatches,
+    doubted: DoubtedBatches,
+    admissions: Admissions,
+    markers: Markers,
+    /// Raft groups with produce requests that wait only for the local disk.
+    local_waits: BTreeSet<RaftGroupId>,
+    /// Whether a WAL write has become durable since `local_waits` was last checked.
+    is_local_due: bool,
+    fetches: BTreeMap<u64, PendingFetch>,
+    /// The keys of `fetches`, by call.
+    fetch_calls: BTreeMap<Call, u64>,
+    /// Record bytes that the pending fetches hold or are reading.
+    fetch_bytes: u64,
+    reads_ahead: ReadsAhead,
+    offset_requests: BTreeMap<u64, PendingOffsets>,
+    deletes: BTreeMap<u64, PendingDelete>,
+    /// Requests that wait for quorum contact.
+    contacts: Contacts,
+    commit_waits: CommitWaits,
+    /// A scratch buffer for early acknowledgements. It is empty between steps, and is kept only to reuse its
+    /// allocation.
+    early_due: Vec<Waiter>,
+}
+
+/// Numbers of pending requests, by kind.
+pub(super) struct RequestCounts {
+    /// Produce requests with batches that have no outcome yet.
+    pub(super) produces: usize,
+    /// Produce requests that wait for memory or WAL space; a subset of `produces`.
+    pub(super) stalled: usize,
+    /// Fetches that wait for records or are being read.
+    pub(super) fetches: usize,
+}
+
+impl ClientRequests {
+    /// Returns the number of pending requests.
+    pub(super) fn pending_count(&self) -> usize {
+        // Stalled requests are included in `produces`.
+        self.produces.len()
+            + self.fetches.len()
+            + self.offset_requests.len()
+            + self.deletes.len()
+            + self.contacts.count()
+            + self.commit_waits.count()
+    }
+
+    /// Returns whether the limit of pending requests is reached.
+    pub(super) fn is_full(&self, context: &ShardContext) -> bool {
+        self.pending_count() >= context.limits.pending_max
+    }
+
+    /// Returns whether produced batches are waiting for memory or WAL space.
+    pub(super) fn waits_for_room(&self) -> bool {
+        !self.stalled.is_empty()
+    }
+
+    /// Returns the request counts for the admin endpoint.
+    pub(super) fn counts(&self) -> RequestCounts {
+        let (produces, stalled) = (self.produces.len(), self.stalled.len());
+        RequestCounts { produces, stalled, fetches: self.fetches.len() }
+    }
+}
+
+#[cfg(test)]
+impl ClientRequests {
+    /// Returns whether all per-request state has been released.
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending_count() == 0
+            && self.stalled.is_empty()
+            && self.fetch_calls.is_empty()
+            && self.fetch_bytes == 0
+    }
+}

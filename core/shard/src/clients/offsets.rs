@@ -1,0 +1,357 @@
+//! Offset requests: ListOffsets, OffsetForLeaderEpoch, DeleteRecords and partition sizes.
+//!
+//! Requests are served from memory where possible. A lookup by timestamp below the tail runs on a helper
+//! thread. DeleteRecords proposes a log start entry and is answered when that entry is applied
+//! (core/docs/safety.md, rule 13).
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::partition::{FileDone, FilesError};
+use chronik_wal::records::find_timestamp;
+use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
+
+use super::produce::LOCAL_MS;
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{
+    Call, DeleteItem, EpochAnswer, EpochQuery, Isolation, OffsetAnswer, OffsetQuery, PartitionSize, Reply,
+};
+use crate::partition::read::check_epoch;
+use crate::partition::{Partition, Waiting};
+use crate::{Job, JobOwner, Timer};
+
+/// Minimum time allowed for a new log start offset to reach the disks of a quorum, even if the client's
+/// timeout is shorter. This resembles Kafka, where the leader always deletes locally, and the timeout limits
+/// only the wait for the other replicas.
+const QUORUM_MS: u64 = 1_000;
+
+/// Kafka's special timestamps of ListOffsets.
+pub mod special {
+    /// The offset of the next record that a consumer can read.
+    pub const LATEST: i64 = -1;
+    /// The log start offset.
+    pub const EARLIEST: i64 = -2;
+    /// The offset of the record with the highest timestamp.
+    pub const MAX_TIMESTAMP: i64 = -3;
+    /// The first offset on the local disk.
+    pub const EARLIEST_LOCAL: i64 = -4;
+    /// The last offset in remote storage.
+    pub const LATEST_TIERED: i64 = -5;
+    /// The first offset that is not in remote storage yet.
+    pub const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
+    /// Returns the first ListOffsets version that supports this timestamp, or `None` if no version does.
+    pub fn known_from(timestamp: i64) -> Option<i16> {
+        match timestamp {
+            LATEST | EARLIEST | 0.. => Some(1),
+            MAX_TIMESTAMP => Some(7),
+            EARLIEST_LOCAL => Some(8),
+            LATEST_TIERED => Some(9),
+            EARLIEST_PENDING_UPLOAD => Some(11),
+            _ => None,
+        }
+    }
+}
+
+/// A ListOffsets request with lookups that are still searching files.
+#[derive(Debug)]
+pub struct PendingOffsets {
+    call: Call,
+    queries: Vec<OffsetQuery>,
+    /// The result of each query. While a query's file search is running, its element holds the fallback
+    /// result, which is used if the search finds nothing.
+    answers: Vec<OffsetAnswer>,
+    searching: usize,
+}
+
+/// A DeleteRecords request that waits for its entries to be applied.
+#[derive(Debug)]
+pub struct PendingDelete {
+    call: Call,
+    outcomes: Vec<Option<Result<KafkaOffset, ErrorCode>>>,
+    groups: Vec<RaftGroupId>,
+    deadline_ms: u64,
+}
+
+enum Lookup {
+    Known(OffsetAnswer),
+    /// Search the files for the first record at or after this timestamp, with a fallback result if there is
+    /// none.
+    InFiles(i64, OffsetAnswer),
+}
+
+impl OffsetAnswer {
+    fn refused(error: ErrorCode) -> Self {
+        Self { error, offset: KafkaOffset(-1), timestamp: -1, epoch: LeaderEpoch::UNKNOWN }
+    }
+
+    fn nothing() -> Self {
+        Self::refused(ErrorCode::None)
+    }
+}
+
+impl ClientRequests {
+    pub(crate) fn list_offsets(&mut self, context: &mut ShardContext, call: Call, queries: &[OffsetQuery]) {
+        if self.is_full(context) {
+            return context.reply(call, Reply::Unavailable);
+        }
+        let number = context.number();
+        let mut pending = PendingOffsets {
+            call,
+            queries: queries.to_vec(),
+            answers: Vec::with_capacity(queries.len()),
+            searching: 0,
+        };
+        for (place, query) in queries.iter().enumerate() {
+            let (answer, searching) = self.look_up_or_search(context, number, place, query);
+            pending.answers.push(answer);
+            pending.searching += usize::from(searching);
+        }
+        if pending.searching == 0 {
+            return context.reply(call, Reply::Offsets(pending.answers));
+        }
+        self.offset_requests.insert(number, pending);
+    }
+
+    /// Returns the result and `false`, or starts a file search and returns its fallback result and `true`.
+    fn look_up_or_search(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        item: usize,
+        query: &OffsetQuery,
+    ) -> (OffsetAnswer, bool) {
+        let (timestamp, otherwise) = match self.look_up(context, query) {
+            Lookup::Known(answer) => return (answer, false),
+            Lookup::InFiles(timestamp, otherwise) => (timestamp, otherwise),
+        };
+        let found = context.partitions.get(&query.group);
+        let job = found.and_then(|p| p.files.find_time(timestamp, p.log_start, end_of(p, query.isolation)));
+        let Some(job) = job else { return (otherwise, false) };
+        context.start_job(JobOwner::Offsets { request, item }, Job::File(job));
+        (otherwise, true)
+    }
+
+    fn look_up(&self, context: &ShardContext, query: &OffsetQuery) -> Lookup {
+        let (partition, term) = match context.led(query.group) {
+            Ok(led) => led,
+            Err(error) => return Lookup::Known(OffsetAnswer::refused(error)),
+        };
+        if let Err(code) = check_epoch(query.current_epoch, term) {
+            return Lookup::Known(OffsetAnswer::refused(code));
+        }
+        let end = end_of(partition, query.isolation);
+        let at = |offset: KafkaOffset| {
+            let epoch = partition.epochs.epoch_at(offset).unwrap_or_else(|| term.leader_epoch());
+            Lookup::Known(OffsetAnswer { error: ErrorCode::None, offset, timestamp: -1, epoch })
+        };
+        match query.timestamp {
+            special::LATEST => at(end),
+            special::EARLIEST | special::EARLIEST_LOCAL => at(partition.log_start),
+            // There is no tiered storage.
+            special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
+                Lookup::Known(OffsetAnswer::nothing())
+            }
+            special::MAX_TIMESTAMP => self.look_up_max_timestamp(context, query.group, partition, end),
+            timestamp if timestamp >= 0 => self.look_up_time(context, query.group, partition, timestamp, end),
+            _ => Lookup::Known(OffsetAnswer::refused(ErrorCode::UnsupportedVersion)),
+        }
+    }
+
+    fn look_up_max_timestamp(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        partition: &Partition,
+        end: KafkaOffset,
+    ) -> Lookup {
+        let in_files = partition.files.max_timestamp();
+        let newest = partition
+            .batches_in_memory(context.driver.tail(group), end)
+            .max_by_key(|(info, _)| (info.max_timestamp, -info.base_offset.0));
+        let in_memory = newest.map_or(-1, |(info, _)| info.max_timestamp);
+        let otherwise = match newest {
+            Some((info, data)) => found(find_in(data, info.max_timestamp, partition.log_start), partition),
+            None => OffsetAnswer::nothing(),
+        };
+        if in_files >= 0 && in_files >= in_memory {
+            Lookup::InFiles(in_files, otherwise)
+        } else {
+            Lookup::Known(otherwise)
+        }
+    }
+
+    fn look_up_time(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        partition: &Partition,
+        timestamp: i64,
+        end: KafkaOffset,
+    ) -> Lookup {
+        let record = partition.find_time_in_memory(context.driver.tail(group), timestamp, end);
+        let otherwise = found(record, partition);
+        if partition.files.max_timestamp() >= timestamp {
+            Lookup::InFiles(timestamp, otherwise)
+        } else {
+            Lookup::Known(otherwise)
+        }
+    }
+
+    /// Handles the result of a file search by timestamp.
+    pub(crate) fn offset_found(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        item: usize,
+        done: FileDone,
+    ) {
+        let FileDone::FoundTime(result) = done else { return };
+        let Some(query) = self.offset_requests.get(&request).and_then(|p| p.queries.get(item).copied())
+        else {
+            return;
+        };
+        let answer = match result {
+            Ok(Some(record)) => match context.partitions.get(&query.group) {
+                Some(partition) => Some(found(Some(record), partition)),
+                None => Some(OffsetAnswer::refused(context.absence(query.group))),
+            },
+            // Keep the fallback that was found in memory when the search began.
+            Ok(None) => None,
+            // The segment was deleted meanwhile. Restart the search from the new log start.
+            Err(FilesError::Gone { .. }) => match self.look_up_or_search(context, request, item, &query) {
+                (_, true) => return,
+                (answer, false) => Some(answer),
+            },
+            Err(error) => {
+                if !error.lacks_descriptor() {
+                    tracing::error!(%error, "searching a segment by time failed");
+                }
+                Some(OffsetAnswer::refused(ErrorCode::KafkaStorageError))
+            }
+        };
+        let Some(pending) = self.offset_requests.get_mut(&request) else { return };
+        pending.searching -= 1;
+        if let (Some(place), Some(answer)) = (pending.answers.get_mut(item), answer) {
+            *place = answer;
+        }
+        if pending.searching == 0
+            && let Some(pending) = self.offset_requests.remove(&request)
+        {
+            context.reply(pending.call, Reply::Offsets(pending.answers));
+        }
+    }
+
+    pub(crate) fn epoch_ends(&mut self, context: &mut ShardContext, call: Call, queries: &[EpochQuery]) {
+        let answers = queries.iter().map(|query| self.epoch_end(context, query)).collect();
+        context.reply(call, Reply::EpochEnds(answers));
+    }
+
+    fn epoch_end(&self, context: &ShardContext, query: &EpochQuery) -> EpochAnswer {
+        let refused = |error| EpochAnswer { error, epoch: LeaderEpoch::UNKNOWN, end_offset: KafkaOffset(-1) };
+        let (partition, term) = match context.led(query.group) {
+            Ok(led) => led,
+            Err(error) => return refused(error),
+        };
+        if let Err(code) = check_epoch(query.current_epoch, term) {
+            return refused(code);
+        }
+        let end = context.driver.log_end_offset(query.group).unwrap_or_default();
+        let (epoch, end_offset) = partition.epochs.end_offset_for(query.epoch, end);
+        EpochAnswer { error: ErrorCode::None, epoch, end_offset }
+    }
+
+    pub(crate) fn delete_records(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        items: &[DeleteItem],
+        timeout_ms: u32,
+    ) {
+        if !context.serves() || self.is_full(context) {
+            return context.reply(call, Reply::Unavailable);
+        }
+        let number = context.number();
+        let is_alone = items.iter().all(|item| context.voter_count(item.group) <= 1);
+        let least_ms = if is_alone { LOCAL_MS } else { QUORUM_MS };
+        let deadline_ms = context.now.mono_ms + u64::from(timeout_ms).max(least_ms);
+        let mut outcomes = Vec::with_capacity(items.len());
+        for (place, item) in items.iter().enumerate() {
+            let who = Waiting::Delete { request: number, item: place as u32 };
+            let compacted = context
+                .partitions
+                .get(&item.group)
+                .is_some_and(|p| p.config.cleanup_compact && !p.config.cleanup_delete);
+            outcomes.push(match compacted {
+                true => Some(Err(ErrorCode::PolicyViolation)),
+                false => context.propose_log_start(item.group, item.before, who),
+            });
+        }
+        let groups = items.iter().map(|item| item.group).collect();
+        self.deletes.insert(number, PendingDelete { call, outcomes, groups, deadline_ms });
+        context.set_timer(deadline_ms, Timer::Delete(number));
+        self.finish_delete(context, number, false);
+    }
+
+    /// Called when the log start entry of a DeleteRecords request is applied or is known to be lost.
+    pub(crate) fn delete_decided(&mut self, context: &mut ShardContext, who: Waiting, applied: bool) {
+        let Waiting::Delete { request, item } = who else { return };
+        let Some(pending) = self.deletes.get_mut(&request) else { return };
+        let Some(group) = pending.groups.get(item as usize) else { return };
+        let low_watermark = context.partitions.get(group).map(|partition| partition.log_start);
+        let outcome = match low_watermark {
+            Some(offset) if applied => Ok(offset),
+            _ => Err(ErrorCode::NotLeaderOrFollower),
+        };
+        pending.outcomes[item as usize] = Some(outcome);
+        self.finish_delete(context, request, false);
+    }
+
+    pub(crate) fn finish_delete(&mut self, context: &mut ShardContext, request: u64, time_is_up: bool) {
+        let Some(pending) = self.deletes.get(&request) else { return };
+        if !time_is_up && pending.outcomes.iter().any(Option::is_none) {
+            return;
+        }
+        let Some(pending) = self.deletes.remove(&request) else { return };
+        context.timers.remove(&(pending.deadline_ms, Timer::Delete(request)));
+        let decide = |outcome: Option<_>| outcome.unwrap_or(Err(ErrorCode::RequestTimedOut));
+        let outcomes = pending.outcomes.into_iter().map(decide).collect();
+        context.reply(pending.call, Reply::Deleted(outcomes));
+    }
+
+    pub(crate) fn sizes(&mut self, context: &mut ShardContext, call: Call) {
+        let sizes = context.partitions.iter().map(|(group, partition)| PartitionSize {
+            group: *group,
+            bytes: partition.files.bytes() + partition.unwritten_bytes,
+            log_end_offset: context.driver.log_end_offset(*group).unwrap_or_default(),
+            log_start_offset: partition.log_start,
+            high_watermark: partition.high_watermark,
+            segment_count: partition.files.segment_count() as u32,
+        });
+        let sizes = sizes.collect();
+        context.reply(call, Reply::Sizes(sizes));
+    }
+}
+
+/// Returns the end offset of the records visible at an isolation level.
+fn end_of(partition: &Partition, isolation: Isolation) -> KafkaOffset {
+    match isolation {
+        Isolation::ReadUncommitted => partition.high_watermark,
+        Isolation::ReadCommitted => partition.last_stable_offset(),
+    }
+}
+
+fn find_in(batch: &[u8], timestamp: i64, from: KafkaOffset) -> Option<(KafkaOffset, i64)> {
+    find_timestamp(batch, timestamp, from).ok().flatten()
+}
+
+fn found(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetAnswer {
+    match record {
+        Some((offset, timestamp)) => OffsetAnswer {
+            error: ErrorCode::None,
+            offset,
+            timestamp,
+            epoch: partition.epochs.epoch_at(offset).unwrap_or(LeaderEpoch::UNKNOWN),
+        },
+        None => OffsetAnswer::nothing(),
+    }
+}

@@ -1,0 +1,181 @@
+//! Decompresses and validates ("opens") compressed batches that cannot be validated from their header alone.
+//! This happens before they are proposed. A helper thread does the work, one job at a time.
+//!
+//! `chronik_wal::batch::must_open` selects the batches. The job validates the whole batch and corrects its
+//! header, so the shard does not need to read the records. To preserve order, later batches for the same Raft
+//! group queue behind a batch that is being validated.
+//!
+//! Bounds, as in `waiting_batches.rs`: the bytes count against the shard's memory budget, and each batch
+//! belongs to a request with a deadline. A job needs little memory beyond its input, whatever the
+//! decompressed size. Because only one job runs at a time, the shard's other helper thread stays free.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::BytesMut;
+use chronik_wal::batch::{BatchError, ProduceLimits, store_max_timestamp, validate_produced};
+use chronik_wal::types::RaftGroupId;
+
+use super::waiting_batches::WaitingBatch;
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{HeaderTrust, ProduceItem, ProduceOutcome};
+use crate::partition::append::refusal;
+use crate::{Job, JobOwner};
+
+/// Batches are added to a job until it has this many bytes.
+const JOB_BYTES: usize = 1 << 20;
+
+/// Maximum number of batches per job.
+const JOB_BATCHES_MAX: usize = 256;
+
+/// The batches that are awaiting or undergoing validation, and those queued behind them.
+#[derive(Debug, Default)]
+pub(crate) struct Opening {
+    /// Queued batches in arrival order. Those that need validation carry the limits to check.
+    waiting: VecDeque<(WaitingBatch, Option<ProduceLimits>)>,
+    /// The batches of the running job, without their bytes.
+    away: Vec<WaitingBatch>,
+    /// Number of batches per Raft group in `waiting` and `away` together.
+    groups: BTreeMap<RaftGroupId, usize>,
+}
+
+impl Opening {
+    fn push(&mut self, held: WaitingBatch, limits: Option<ProduceLimits>) {
+        *self.groups.entry(held.item.group).or_default() += 1;
+        self.waiting.push_back((held, limits));
+    }
+
+    /// Returns the next job, or `None` while one is running.
+    fn next_job(&mut self) -> Option<OpenJob> {
+        if !self.away.is_empty() {
+            return None;
+        }
+        let mut batches = Vec::new();
+        let mut bytes = 0;
+        while bytes < JOB_BYTES
+            && batches.len() < JOB_BATCHES_MAX
+            && let Some((mut held, limits)) = self.waiting.pop_front()
+        {
+            let records = std::mem::take(&mut held.item.records);
+            bytes += records.len();
+            batches.push((records, limits));
+            self.away.push(held);
+        }
+        (!batches.is_empty()).then_some(OpenJob(batches))
+    }
+
+    /// Removes one batch of a finished job from its Raft group's count.
+    fn is_back(&mut self, group: RaftGroupId) {
+        if let Some(count) = self.groups.get_mut(&group) {
+            *count -= 1;
+            if *count == 0 {
+                self.groups.remove(&group);
+            }
+        }
+    }
+}
+
+/// Batches for a helper thread to validate. A batch with `None` for its limits is not validated, and is
+/// included only to preserve order.
+#[derive(Debug)]
+pub struct OpenJob(Vec<(BytesMut, Option<ProduceLimits>)>);
+
+/// A batch returned by an [`OpenJob`].
+#[derive(Debug)]
+pub struct Opened {
+    records: BytesMut,
+    /// The validation result; `None` if the batch needed no validation.
+    judged: Option<Result<(), BatchError>>,
+}
+
+impl OpenJob {
+    /// Validates the batches and corrects their headers. Can take a long time.
+    #[must_use]
+    pub fn run(self) -> Vec<Opened> {
+        let open = |(mut records, limits): (BytesMut, Option<ProduceLimits>)| {
+            let judged = limits.map(|limits| {
+                let info = validate_produced(&records, &limits)?;
+                store_max_timestamp(&mut records, &info);
+                Ok(())
+            });
+            Opened { records, judged }
+        };
+        self.0.into_iter().map(open).collect()
+    }
+}
+
+impl ClientRequests {
+    /// Queues the batch and returns `None` if the batch needs validation, or if an earlier batch of its Raft
+    /// group is still queued. Otherwise returns the batch unchanged.
+    pub(crate) fn open_first(
+        &mut self,
+        context: &mut ShardContext,
+        held: WaitingBatch,
+    ) -> Option<WaitingBatch> {
+        let item = &held.item;
+        let limits = match context.partitions.get(&item.group) {
+            Some(partition) if item.header != HeaderTrust::Checked => {
+                partition.must_open(&item.records, item.header, context.now.wall_ms)
+            }
+            _ => None,
+        };
+        let is_behind = self.opening.groups.contains_key(&item.group);
+        if !is_behind && (limits.is_none() || !self.may_be_taken(context, item)) {
+            return Some(held);
+        }
+        context.memory.opening_bytes += held.item.records.len() as u64;
+        self.opening.push(held, limits);
+        self.open_next(context);
+        None
+    }
+
+    /// Returns false if the batch will be rejected immediately because this replica is not the leader.
+    fn may_be_taken(&self, context: &ShardContext, item: &ProduceItem) -> bool {
+        context.leading(item.group).is_ok() || self.must_queue(context, item.group, item.records.len())
+    }
+
+    fn open_next(&mut self, context: &mut ShardContext) {
+        if let Some(job) = self.opening.next_job() {
+            context.start_job(JobOwner::Opening, Job::Open(job));
+        }
+    }
+
+    /// Continues processing the batches of a finished job.
+    pub(crate) fn opened(&mut self, context: &mut ShardContext, batches: Vec<Opened>) {
+        let away = std::mem::take(&mut self.opening.away);
+        assert_eq!(away.len(), batches.len(), "a validation job returns every batch");
+        for (mut held, Opened { records, judged }) in away.into_iter().zip(batches) {
+            self.opening.is_back(held.item.group);
+            context.memory.opening_bytes -= records.len() as u64;
+            held.item.records = records;
+            if !self.produces.contains_key(&held.slice) {
+                context.expect_gaps(held.item.group);
+                continue;
+            }
+            let (slice, place) = (held.slice, held.place);
+            let outcome = match judged {
+                Some(Err(error)) => Some(self.refused_when_open(context, held.item.group, &error)),
+                Some(Ok(())) => {
+                    held.item.header = HeaderTrust::Checked;
+                    self.hold_or_propose(context, held)
+                }
+                None => self.hold_or_propose(context, held),
+            };
+            if let Some(outcome) = outcome {
+                self.item_decided(context, slice, place, outcome);
+            }
+        }
+        self.open_next(context);
+    }
+
+    /// Returns the outcome for an invalid batch. A replica that is not the leader reports the leader instead
+    /// of the validation error.
+    fn refused_when_open(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        error: &BatchError,
+    ) -> ProduceOutcome {
+        context.leading(group).err().unwrap_or_else(|| refusal(error))
+    }
+}

@@ -1,0 +1,368 @@
+//! Handles Produce on the shard that owns the partitions: validates each batch, proposes it, waits for its
+//! entry, and replies once.
+//!
+//! A shard's part of a request (a "slice") is answered when each of its batches has an outcome: rejected,
+//! applied, or timed out. If the WAL or the memory budget is full, batches wait in `stalled`, in arrival
+//! order, until there is capacity or they time out (`memory.rs`; core/docs/safety.md, rules 4 and 7). If the
+//! disk is full (`space.rs`), batches do not wait, but are rejected with KAFKA_STORAGE_ERROR, which clients
+//! retry (rule 5). Batches also wait during a leadership transfer (`waiting_batches.rs`).
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_net_codec::ErrorCode;
+use chronik_raft::driver::Proposal;
+use chronik_raft::error::ProposeError;
+use chronik_wal::batch;
+use chronik_wal::entry::EntryKind;
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
+
+use super::waiting_batches::WaitingBatch;
+use crate::Timer;
+use crate::clients::ClientRequests;
+use crate::clients::producers::refusal_at_limit;
+use crate::context::ShardContext;
+use crate::message::{Acks, Call, HeaderTrust, ProduceItem, ProduceOutcome, ProduceSlice, Reply};
+use crate::metrics::limits::Limit;
+use crate::metrics::pauses::Cause;
+use crate::partition::append::{Accepted, Checked};
+use crate::partition::{Waiter, Waiting};
+
+/// Approximate overhead of an entry in the WAL and in memory.
+const ENTRY_OVERHEAD_BYTES: u64 = 128;
+
+/// Timeout for requests that wait only for the leader's own disk.
+pub(crate) const LOCAL_MS: u64 = 30_000;
+
+/// Minimum timeout, so that even a request with a timeout of zero waits for one disk write.
+const PATIENCE_MIN_MS: u64 = 100;
+
+/// A produce request in which some batches have no outcome yet.
+#[derive(Debug)]
+pub struct PendingProduce {
+    call: Call,
+    undecided: usize,
+    deadline_ms: u64,
+    outcomes: Vec<Option<ProduceOutcome>>,
+}
+
+/// The batches of a request that wait for capacity, with their indexes in the request.
+#[derive(Debug)]
+pub struct Stalled {
+    slice: u64,
+    acks: Acks,
+    items: VecDeque<(u32, ProduceItem)>,
+}
+
+impl ClientRequests {
+    pub(crate) fn produce(&mut self, context: &mut ShardContext, call: Call, slice: ProduceSlice) {
+        if self.stalled.len() >= context.limits.pending_max {
+            return context.reply(call, Reply::Unavailable);
+        }
+        if !context.serves() {
+            return self.refuse_produce(context, call, &slice);
+        }
+        let number = context.number();
+        let deadline_ms = context.now.mono_ms + patience_ms(&slice);
+        let undecided = slice.items.len();
+        let outcomes = vec![None; undecided];
+        self.produces.insert(number, PendingProduce { call, undecided, deadline_ms, outcomes });
+        context.set_timer(deadline_ms, Timer::Produce(number));
+        let items = (0..).zip(slice.items).collect();
+        self.stalled.push_back(Stalled { slice: number, acks: slice.acks, items });
+        if undecided == 0 {
+            self.finish_produce(context, number);
+        } else if self.stalled.len() == 1 {
+            self.retry_stalled(context);
+        }
+    }
+
+    /// Rejects a request because this node is shutting down, and reports the new leaders.
+    fn refuse_produce(&mut self, context: &mut ShardContext, call: Call, slice: &ProduceSlice) {
+        let outcomes: Vec<_> = slice.items.iter().map(|item| context.not_leader(item.group)).collect();
+        let is_any_led = outcomes.iter().any(|outcome| outcome.leader.is_some());
+        context.reply(call, if is_any_led { Reply::Produce(outcomes) } else { Reply::Unavailable });
+    }
+
+    /// Proposes stalled batches, oldest first, while there is capacity. Works batch by batch, because a whole
+    /// request may exceed the total capacity.
+    pub(crate) fn retry_stalled(&mut self, context: &mut ShardContext) {
+        while let Some(first) = self.stalled.front_mut() {
+            let (slice, acks) = (first.slice, first.acks);
+            let Some((place, item)) = first.items.pop_front() else {
+                self.stalled.pop_front();
+                continue;
+            };
+            // Call `is_ready_for` before `has_room`. If the batch is too large for a standard WAL segment,
+            // that call starts the creation of a larger segment.
+            let lacks_space = context.lacks_space_for(item.group);
+            let has_room = !lacks_space
+                && context.wal.is_ready_for(item.records.len())
+                && context.has_room(item.records.len() as u64)
+                // A batch for a partition that another node leads needs no disk space, because it is only
+                // rejected with a leader hint.
+                && (context.has_space_to_produce() || context.led(item.group).is_err());
+            if !has_room && !lacks_space && !context.disk_is_full() {
+                if let Some(first) = self.stalled.front_mut() {
+                    first.items.push_front((place, item));
+                }
+                self.no_room_since_ms.get_or_insert(context.now.mono_ms);
+                return;
+            }
+            if let Some(since_ms) = self.no_room_since_ms.take() {
+                context.metrics.pauses.note(Cause::Room, context.now.mono_ms.saturating_sub(since_ms));
+            }
+            let outcome = match has_room {
+                true => self.propose_item(context, slice, place, acks, item),
+                // Waiting does not help until disk space is freed. Return an error, which the client retries.
+                false => {
+                    context.limit_hit(Limit::DiskSpace, lacks_space.into());
+                    context.expect_gaps(item.group);
+                    Some(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
+                }
+            };
+            if let Some(outcome) = outcome {
+                self.item_decided(context, slice, place, outcome);
+            }
+        }
+    }
+
+    /// Proposes one batch, after validation on a helper thread if needed. Returns the outcome if it is
+    /// already known.
+    fn propose_item(
+        &mut self,
+        context: &mut ShardContext,
+        slice: u64,
+        place: u32,
+        acks: Acks,
+        item: ProduceItem,
+    ) -> Option<ProduceOutcome> {
+        let held = self.open_first(context, WaitingBatch { slice, place, acks, item })?;
+        self.hold_or_propose(context, held)
+    }
+
+    /// Proposes one batch, or holds it while its Raft group accepts no proposals. Returns the outcome if it
+    /// is already known.
+    pub(crate) fn hold_or_propose(
+        &mut self,
+        context: &mut ShardContext,
+        held: WaitingBatch,
+    ) -> Option<ProduceOutcome> {
+        if self.must_queue(context, held.item.group, held.item.records.len()) {
+            self.hold(context, held);
+            return None;
+        }
+        self.propose_now(context, held, false)
+    }
+
+    /// Proposes one batch. Returns the outcome if it is already known.
+    ///
+    /// `is_sure` means that this replica's leadership was confirmed at some time after the batch arrived.
+    pub(crate) fn propose_now(
+        &mut self,
+        context: &mut ShardContext,
+        held: WaitingBatch,
+        is_sure: bool,
+    ) -> Option<ProduceOutcome> {
+        let WaitingBatch { slice, place, acks, item } = held;
+        let term = match context.leading(item.group) {
+            Ok(term) => term,
+            Err(outcome) => return Some(outcome),
+        };
+        if let Err(code) = self.enough_replicas(context, item.group, acks) {
+            context.expect_gaps(item.group);
+            return Some(ProduceOutcome::refused(code));
+        }
+        let producer = item.transaction.as_ref().and_then(|_| producer_of(&item.records));
+        if let Some(producer) = producer.filter(|known| self.must_wait_for_admission(item.group, known.id)) {
+            self.await_admission(context, producer, WaitingBatch { slice, place, acks, item });
+            return None;
+        }
+        let begins_at_zero = item.transaction.as_ref().is_some_and(|transaction| transaction.adds);
+        let accepted = match self.check(context, item.group, item.records, item.header, begins_at_zero, term)
+        {
+            Checked::Append(accepted) => accepted,
+            Checked::Refused(outcome) => return Some(outcome),
+            Checked::OutOfSequence { error, .. } if is_sure || context.voter_count(item.group) <= 1 => {
+                return Some(ProduceOutcome::refused(error));
+            }
+            Checked::OutOfSequence { records, .. } => {
+                let item = ProduceItem { records, ..item };
+                self.doubt(context, WaitingBatch { slice, place, acks, item });
+                return None;
+            }
+            Checked::NotAdmitted(records) => {
+                let item = ProduceItem { records, ..item };
+                let Some(producer) = producer else {
+                    return Some(ProduceOutcome::refused(ErrorCode::TransactionalIdAuthorizationFailed));
+                };
+                self.await_admission(context, producer, WaitingBatch { slice, place, acks, item });
+                return None;
+            }
+            Checked::Duplicate { base_offset, log_append_time_ms } => {
+                return Some(self.acknowledged(context, item.group, base_offset, log_append_time_ms));
+            }
+            Checked::InFlight { index, term, base_offset, log_append_time_ms } => {
+                let who = Waiting::Produce { slice, item: place, base_offset, log_append_time_ms };
+                self.wait_for_acks(context, item.group, Waiter { index, term, who }, acks);
+                return None;
+            }
+        };
+        if let Some(refused) = refusal_at_limit(context, item.group, &accepted.info) {
+            return Some(refused);
+        }
+        context.metrics.batch_in(&accepted.info);
+        match self.propose_batch(context, item.group, accepted) {
+            Ok((waiter, base_offset, log_append_time_ms)) => {
+                let who = Waiting::Produce { slice, item: place, base_offset, log_append_time_ms };
+                self.wait_for_acks(context, item.group, Waiter { who, ..waiter }, acks);
+                None
+            }
+            Err(outcome) => Some(outcome),
+        }
+    }
+
+    fn check(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        records: BytesMut,
+        header: HeaderTrust,
+        begins_at_zero: bool,
+        term: Term,
+    ) -> Checked {
+        let next_offset = context.driver.log_end_offset(group).unwrap_or_default();
+        match context.partitions.get_mut(&group) {
+            Some(partition) => {
+                partition.check_append(records, header, begins_at_zero, next_offset, term, context.now)
+            }
+            None => Checked::Refused(ProduceOutcome::refused(context.absence(group))),
+        }
+    }
+
+    fn propose_batch(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        accepted: Accepted,
+    ) -> Result<(Waiter, KafkaOffset, i64), ProduceOutcome> {
+        let Accepted { data, info, log_append_time_ms } = accepted;
+        let proposal = Proposal { kind: EntryKind::Batch, data };
+        match context.driver.propose(group, proposal) {
+            Ok((index, term)) => {
+                context.memory.proposed_bytes += info.size_bytes as u64 + ENTRY_OVERHEAD_BYTES;
+                context.space.take(info.size_bytes as u64);
+                if let Some(partition) = context.partitions.get_mut(&group) {
+                    partition.producers.propose(&info, index, term);
+                }
+                let who = Waiting::Coordinator { token: 0 };
+                Ok((Waiter { index, term, who }, info.base_offset, log_append_time_ms))
+            }
+            Err(ProposeError::NotLeader) => Err(context.not_leader(group)),
+            Err(_) => Err(ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower)),
+        }
+    }
+
+    fn enough_replicas(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        acks: Acks,
+    ) -> Result<(), ErrorCode> {
+        let Some(partition) = context.partitions.get(&group) else {
+            return Err(context.absence(group));
+        };
+        if acks == Acks::All && partition.in_sync.count() < context.in_sync_wanted(group) {
+            return Err(ErrorCode::NotEnoughReplicas);
+        }
+        Ok(())
+    }
+
+    fn acknowledged(
+        &self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        base_offset: KafkaOffset,
+        log_append_time_ms: i64,
+    ) -> ProduceOutcome {
+        let mut outcome = ProduceOutcome::refused(ErrorCode::None);
+        outcome.base_offset = base_offset;
+        outcome.log_append_time_ms = log_append_time_ms;
+        if let Some(partition) = context.partitions.get(&group) {
+            outcome.log_start_offset = partition.log_start;
+        }
+        outcome
+    }
+
+    /// Called when a produce item's entry is applied or is known to be lost.
+    pub(crate) fn produce_decided(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        who: Waiting,
+        applied: bool,
+    ) {
+        let Waiting::Produce { slice, item, base_offset, log_append_time_ms } = who else { return };
+        let outcome = if applied {
+            self.acknowledged(context, group, base_offset, log_append_time_ms)
+        } else {
+            context.not_leader(group)
+        };
+        self.item_decided(context, slice, item, outcome);
+    }
+
+    pub(crate) fn item_decided(
+        &mut self,
+        context: &mut ShardContext,
+        slice: u64,
+        item: u32,
+        outcome: ProduceOutcome,
+    ) {
+        let Some(pending) = self.produces.get_mut(&slice) else { return };
+        let Some(place) = pending.outcomes.get_mut(item as usize) else { return };
+        if place.replace(outcome).is_none() {
+            pending.undecided -= 1;
+        }
+        if pending.undecided == 0 {
+            self.finish_produce(context, slice);
+        }
+    }
+
+    /// Handles a request's timeout. Batches without an outcome get REQUEST_TIMED_OUT, and those not yet
+    /// proposed are dropped.
+    pub(crate) fn produce_timed_out(&mut self, context: &mut ShardContext, slice: u64) {
+        if let Ok(place) = self.stalled.binary_search_by_key(&slice, |stalled| stalled.slice) {
+            let stalled = self.stalled.remove(place);
+            stalled
+                .into_iter()
+                .flat_map(|stalled| stalled.items)
+                .for_each(|(_, item)| context.expect_gaps(item.group));
+        }
+        self.finish_produce(context, slice);
+    }
+
+    fn finish_produce(&mut self, context: &mut ShardContext, slice: u64) {
+        let Some(pending) = self.produces.remove(&slice) else { return };
+        context.timers.remove(&(pending.deadline_ms, Timer::Produce(slice)));
+        let timed_out = || ProduceOutcome::refused(ErrorCode::RequestTimedOut);
+        let outcomes = pending.outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(timed_out));
+        let outcomes = outcomes.collect();
+        context.reply(pending.call, Reply::Produce(outcomes));
+    }
+}
+
+/// Returns the producer of a batch if the batch is transactional.
+fn producer_of(records: &[u8]) -> Option<ProducerEpoch> {
+    let info = batch::peek(records).ok().filter(|info| info.is_transactional())?;
+    Some(ProducerEpoch { id: info.producer_id, epoch: info.producer_epoch })
+}
+
+/// Returns the timeout of a request. Kafka's `timeout.ms` limits the wait for replicas, so it applies only to
+/// acks=all.
+fn patience_ms(slice: &ProduceSlice) -> u64 {
+    match slice.acks {
+        Acks::All => u64::from(slice.timeout_ms).max(PATIENCE_MIN_MS),
+        Acks::None | Acks::Leader => LOCAL_MS,
+    }
+}

@@ -1,0 +1,45 @@
+//! Serves DescribeProducers for this shard's partitions, and enforces the limits on the number of producers
+//! and aborted transactions.
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch::BatchInfo;
+use chronik_wal::types::RaftGroupId;
+
+use super::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Call, ProduceOutcome, Reply};
+use crate::metrics::limits::Limit;
+
+impl ClientRequests {
+    pub(crate) fn describe_producers(&self, context: &mut ShardContext, call: Call, groups: &[RaftGroupId]) {
+        let producers = |group: &_| Ok(context.led(*group)?.0.producers.views().collect());
+        let answers = groups.iter().map(producers).collect();
+        context.reply(call, Reply::Producers(answers));
+    }
+}
+
+/// Returns the rejection for a batch that would grow the producer state beyond a limit. Existing state is
+/// never evicted for a new producer, so retries stay deduplicated.
+pub(super) fn refusal_at_limit(
+    context: &mut ShardContext,
+    group: RaftGroupId,
+    info: &BatchInfo,
+) -> Option<ProduceOutcome> {
+    let partition = context.partitions.get(&group).filter(|_| info.has_producer_id())?;
+    let (table, id) = (&partition.producers, info.producer_id);
+    let limit = if (table.is_full() || context.has_all_producers()) && !table.contains(id) {
+        Limit::Producers
+    } else if info.is_transactional()
+        && table.aborted_count() >= context.limits.aborted_max
+        && !table.is_in_transaction(id)
+    {
+        Limit::AbortedTransactions
+    } else {
+        return None;
+    };
+    tracing::info_span!("partition", topic = &*partition.name.topic, index = partition.name.index)
+        .in_scope(|| context.limit_hit(limit, 1));
+    context.expect_gaps(group);
+    let message = Some(limit.warning().to_owned());
+    Some(ProduceOutcome { message, ..ProduceOutcome::refused(ErrorCode::ThrottlingQuotaExceeded) })
+}

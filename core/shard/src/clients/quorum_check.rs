@@ -1,0 +1,113 @@
+//! Delays requests whose responses must not be stale until the leader has quorum contact
+//! (core/docs/safety.md, rule 22).
+//!
+//! Latest offsets, epoch end offsets and all group coordinator responses are correct only if this replica is
+//! still the leader. Another replica may have taken over since the quorum last responded. A request of these
+//! kinds is therefore served immediately only if a quorum has responded within the last election timeout.
+//! Otherwise the leader sends a heartbeat, and serves the request after a quorum has responded to that
+//! heartbeat. As a result, a node that was suspended never answers from its old state, and a quiescent leader
+//! contacts its quorum first.
+//!
+//! No request waits indefinitely: Raft reports either quorum contact or the loss of leadership within two
+//! election timeouts. Requests for the same Raft group stay in order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_wal::types::RaftGroupId;
+
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Call, Reply, Request};
+
+/// A waiting request, and the Raft groups whose quorum contact it still needs.
+#[derive(Debug)]
+struct Waiting {
+    call: Call,
+    request: Request,
+    missing: BTreeSet<RaftGroupId>,
+}
+
+/// The requests that wait for quorum contact.
+#[derive(Debug, Default)]
+pub struct Contacts {
+    waiting: BTreeMap<u64, Waiting>,
+    by_group: BTreeMap<RaftGroupId, BTreeSet<u64>>,
+}
+
+impl Contacts {
+    /// Returns the number of waiting requests.
+    pub(crate) fn count(&self) -> usize {
+        self.waiting.len()
+    }
+}
+
+impl ClientRequests {
+    /// Delays a request until all its Raft groups have quorum contact. Returns the request if it need not
+    /// wait.
+    pub(crate) fn until_contact(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        request: Request,
+    ) -> Option<Request> {
+        let missing = self.without_contact(context, &request);
+        if missing.is_empty() {
+            return Some(request);
+        }
+        match self.is_full(context) {
+            true => context.reply(call, Reply::Unavailable),
+            false => self.wait_for_contact(context, call, request, missing),
+        }
+        None
+    }
+
+    /// Queues the request until each of these Raft groups has quorum contact or has lost leadership.
+    pub(crate) fn wait_for_contact(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        request: Request,
+        missing: BTreeSet<RaftGroupId>,
+    ) {
+        let number = context.number();
+        for group in &missing {
+            self.contacts.by_group.entry(*group).or_default().insert(number);
+            context.driver.ask_quorum(*group);
+        }
+        self.contacts.waiting.insert(number, Waiting { call, request, missing });
+    }
+
+    fn without_contact(&self, context: &ShardContext, request: &Request) -> BTreeSet<RaftGroupId> {
+        let lacks =
+            |group: &RaftGroupId| self.contacts.by_group.contains_key(group) || context.lacks_contact(*group);
+        match request {
+            Request::ListOffsets(queries) => queries.iter().map(|query| query.group).filter(lacks).collect(),
+            // A stale leader would return OFFSET_OUT_OF_RANGE for records that only a newer leader has, and
+            // clients do not retry that error.
+            Request::DeleteRecords { items, .. } => {
+                items.iter().map(|item| item.group).filter(lacks).collect()
+            }
+            Request::EpochEnd(queries) => queries.iter().map(|query| query.group).filter(lacks).collect(),
+            Request::Producers(groups) => groups.iter().copied().filter(lacks).collect(),
+            Request::Group { partition, .. } => [*partition].into_iter().filter(lacks).collect(),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// Takes the numbers of the requests that wait for this Raft group's quorum.
+    pub(crate) fn waiting_for(&mut self, group: RaftGroupId) -> BTreeSet<u64> {
+        self.contacts.by_group.remove(&group).unwrap_or_default()
+    }
+
+    /// Records that a request no longer waits for this Raft group. Removes and returns the request if it
+    /// waits for no other Raft group.
+    pub(crate) fn take_heard(&mut self, number: u64, group: RaftGroupId) -> Option<(Call, Request)> {
+        let waiting = self.contacts.waiting.get_mut(&number)?;
+        waiting.missing.remove(&group);
+        if !waiting.missing.is_empty() {
+            return None;
+        }
+        let Waiting { call, request, .. } = self.contacts.waiting.remove(&number)?;
+        Some((call, request))
+    }
+}

@@ -1,0 +1,161 @@
+//! Batches that must wait before they are proposed.
+//!
+//! - **Held**: the batch's Raft group temporarily accepts no proposals, because a leadership transfer is in
+//!   progress, the new leader is not known yet, or too much of the log is uncommitted (core/docs/safety.md,
+//!   rule 12). The shard's other Raft groups are not affected.
+//! - **Out of sequence** ("doubted"): the batch's sequence number does not match the local producer state.
+//!   Clients treat OUT_OF_ORDER_SEQUENCE_NUMBER as data loss, and librdkafka fails the producer permanently,
+//!   so this error must never be wrong. A leader may have been replaced without noticing. If the new leader
+//!   accepted the producer's previous batch, the next batch looks out of order to the old leader. The leader
+//!   therefore first confirms its leadership with a quorum check that starts after the batch arrived. Earlier
+//!   contact within an election timeout is not enough. The batch is then checked again against the current
+//!   state.
+//!
+//! Bounds: the bytes count against the shard's memory budget, and each batch belongs to a request with a
+//! deadline. Raft reports quorum contact or the loss of leadership within two election timeouts. Order within
+//! a Raft group is preserved. A batch whose request has timed out is never proposed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use chronik_wal::types::RaftGroupId;
+
+use super::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Acks, ProduceItem};
+
+/// A waiting batch, with its produce request and its index in that request.
+#[derive(Debug)]
+pub(crate) struct WaitingBatch {
+    pub(super) slice: u64,
+    pub(super) place: u32,
+    pub(super) acks: Acks,
+    pub(super) item: ProduceItem,
+}
+
+impl WaitingBatch {
+    pub(super) fn bytes(&self) -> u64 {
+        self.item.records.len() as u64
+    }
+}
+
+/// Batches whose Raft groups currently accept no proposals, by Raft group.
+#[derive(Debug, Default)]
+pub(super) struct HeldBatches {
+    groups: BTreeMap<RaftGroupId, VecDeque<WaitingBatch>>,
+}
+
+impl HeldBatches {
+    fn next_bytes(&self, group: RaftGroupId) -> Option<usize> {
+        self.groups.get(&group)?.front().map(|batch| batch.item.records.len())
+    }
+
+    fn pop(&mut self, group: RaftGroupId) -> Option<WaitingBatch> {
+        let queue = self.groups.get_mut(&group)?;
+        let next = queue.pop_front();
+        if queue.is_empty() {
+            self.groups.remove(&group);
+        }
+        next
+    }
+}
+
+/// Batches that are out of sequence, by Raft group.
+#[derive(Debug, Default)]
+pub(super) struct DoubtedBatches {
+    groups: BTreeMap<RaftGroupId, Doubted>,
+}
+
+#[derive(Debug, Default)]
+struct Doubted {
+    /// Batches that arrived before the current quorum check started.
+    asked: Vec<WaitingBatch>,
+    /// Batches that wait for the next quorum check.
+    later: Vec<WaitingBatch>,
+}
+
+impl ClientRequests {
+    /// Returns whether a batch must wait, because its Raft group accepts no proposals now or earlier batches
+    /// are already waiting.
+    pub(super) fn must_queue(&self, context: &ShardContext, group: RaftGroupId, bytes: usize) -> bool {
+        self.held.groups.contains_key(&group) || context.takes_no_proposals(group, bytes)
+    }
+
+    /// Holds a batch until its Raft group accepts proposals again.
+    pub(super) fn hold(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
+        context.memory.held_bytes += batch.bytes();
+        self.held.groups.entry(batch.item.group).or_default().push_back(batch);
+    }
+
+    /// Retries the held batches of all Raft groups. Called once per step.
+    pub(crate) fn retry_held(&mut self, context: &mut ShardContext) {
+        debug_assert!(
+            context.memory.held_bytes == 0
+                || !(self.held.groups.is_empty()
+                    && self.doubted.groups.is_empty()
+                    && self.admissions.is_empty()),
+            "memory is counted for batches that no longer wait"
+        );
+        let groups: Vec<RaftGroupId> = self.held.groups.keys().copied().collect();
+        groups.into_iter().for_each(|group| self.retry_held_of(context, group));
+    }
+
+    /// Proposes a Raft group's held batches, oldest first. They are rejected if this replica is no longer the
+    /// leader.
+    pub(crate) fn retry_held_of(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        while let Some(bytes) = self.held.next_bytes(group) {
+            if context.takes_no_proposals(group, bytes) {
+                return;
+            }
+            let Some(batch) = self.held.pop(group) else { return };
+            context.memory.held_bytes -= batch.bytes();
+            self.propose_waiting(context, batch, false);
+        }
+    }
+
+    /// Holds an out-of-sequence batch until the quorum has responded.
+    pub(super) fn doubt(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
+        let group = batch.item.group;
+        context.memory.held_bytes += batch.bytes();
+        let is_new = context.driver.ask_quorum(group);
+        let doubted = self.doubted.groups.entry(group).or_default();
+        match is_new {
+            true => doubted.asked.push(batch),
+            false => doubted.later.push(batch),
+        }
+    }
+
+    /// Proposes or rejects a Raft group's out-of-sequence batches, after its quorum has responded or this
+    /// replica has lost leadership.
+    pub(crate) fn settle_doubted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(Doubted { asked, later }) = self.doubted.groups.remove(&group) else { return };
+        for batch in asked {
+            context.memory.held_bytes -= batch.bytes();
+            self.propose_waiting(context, batch, true);
+        }
+        for batch in later {
+            context.memory.held_bytes -= batch.bytes();
+            // This starts another quorum check if this replica is the leader and the batch is still out of
+            // sequence.
+            self.propose_waiting(context, batch, false);
+        }
+    }
+
+    /// Proposes a batch that has waited for transaction verification.
+    pub(super) fn propose_again(&mut self, context: &mut ShardContext, batch: WaitingBatch) {
+        match self.must_queue(context, batch.item.group, batch.item.records.len()) {
+            true => self.hold(context, batch),
+            false => self.propose_waiting(context, batch, false),
+        }
+    }
+
+    /// Proposes a batch that has waited, unless its request has timed out.
+    fn propose_waiting(&mut self, context: &mut ShardContext, batch: WaitingBatch, is_sure: bool) {
+        let (slice, place) = (batch.slice, batch.place);
+        if !self.produces.contains_key(&slice) {
+            return context.expect_gaps(batch.item.group);
+        }
+        if let Some(outcome) = self.propose_now(context, batch, is_sure) {
+            self.item_decided(context, slice, place, outcome);
+        }
+    }
+}

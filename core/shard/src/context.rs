@@ -1,0 +1,408 @@
+//! The state that all components of a shard share (Raft groups, WAL, partitions, metadata), and queries on
+//! that state.
+//!
+//! Components receive the context as an argument and may modify it. Information for other components is
+//! recorded here ([`Changed`], [`MemoryUse`]). Work for other components is returned to [`super::Shard`],
+//! which calls them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_core_config::broker::BrokerConfig;
+use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::snapshot::{PartitionView, Snapshot};
+use chronik_net_codec::ErrorCode;
+use chronik_raft::driver::{Driver, Proposal};
+use chronik_raft::eraftpb::MessageType;
+use chronik_raft::error::ProposeError;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::entry::{EntryKind, offset_payload};
+use chronik_wal::identity::shard_of;
+use chronik_wal::partition::FileStore;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::shard_wal::ShardWal;
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, ShardId, Term};
+
+use super::events::{Event, Job, JobId, JobOwner, Now, Outputs, ShardLimits, Timer};
+use super::memory::MemoryUse;
+use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
+use super::open::Damaged;
+use super::partition::{Partition, Waiter, Waiting};
+use super::replication::gone_among;
+use super::space::DiskSpace;
+use super::stop::Stopping;
+use crate::metrics::ShardMetrics;
+use crate::metrics::limits::Limit;
+
+/// Time without a known leader after which a replica counts as orphaned. Elections take less time than this.
+const ORPHANED_AFTER_MS: u64 = 1_500;
+
+/// Changes that components record for each other during a shard step.
+#[derive(Debug, Default)]
+pub(super) struct Changed {
+    /// Raft groups whose high watermark, log start or leader has changed. Fetches waiting on them are
+    /// rechecked.
+    pub(super) touched: BTreeSet<RaftGroupId>,
+    /// Raft groups whose followers may have advanced since their waiting produce requests were last checked.
+    pub(super) progressed: BTreeSet<RaftGroupId>,
+    /// Leader changes to report to shard 0 at the end of the step.
+    pub(super) leaders: Vec<LeaderEvent>,
+}
+
+/// The state that the components of a shard share.
+pub(crate) struct ShardContext {
+    pub(super) id: ShardId,
+    pub(super) node: NodeId,
+    /// The id of the node's data directory.
+    pub(super) directory: [u8; 16],
+    pub(super) shard_count: u16,
+    pub(super) limits: ShardLimits,
+    pub(super) config: Arc<BrokerConfig>,
+    pub(super) store: FileStore,
+    pub(super) driver: Driver,
+    pub(super) wal: ShardWal,
+    pub(super) partitions: BTreeMap<RaftGroupId, Partition>,
+    /// Partitions of this shard whose log is corrupt. They are not served.
+    pub(super) damaged: BTreeMap<RaftGroupId, Damaged>,
+    pub(super) snapshot: Arc<Snapshot>,
+    /// Nodes whose peer connections are up.
+    pub(super) nodes_up: BTreeSet<NodeId>,
+    /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).
+    pub(super) older_nodes: BTreeMap<NodeId, u16>,
+    pub(super) changed: Changed,
+    pub(super) memory: MemoryUse,
+    pub(super) space: DiskSpace,
+    pub(super) jobs: BTreeMap<JobId, JobOwner>,
+    pub(super) timers: BTreeSet<(u64, Timer)>,
+    pub(super) next_number: u64,
+    pub(super) now: Now,
+    pub(super) stopping: Stopping,
+    pub(super) metrics: Arc<ShardMetrics>,
+    pub(super) out: Outputs,
+}
+
+impl ShardContext {
+    /// Returns whether a node is known to use an inter-node protocol version below `version`.
+    pub(super) fn is_older_than(&self, node: NodeId, version: u16) -> bool {
+        self.older_nodes.get(&node).is_some_and(|own| *own < version)
+    }
+
+    /// Returns whether the shard was at its producer limit at the last count, which is at most a second old.
+    pub(super) fn has_all_producers(&self) -> bool {
+        self.metrics.producers.get() >= self.limits.producers_max
+    }
+
+    /// Counts and logs that a limit has rejected `count` requests or evicted `count` entries.
+    pub(super) fn limit_hit(&self, limit: Limit, count: usize) {
+        self.metrics.limits.hit(limit, count, self.now.mono_ms);
+    }
+
+    /// Queues the reply to a call.
+    pub(super) fn reply(&mut self, call: Call, reply: Reply) {
+        self.out.replies.push((call, reply));
+    }
+
+    /// Sends a message to the shard that owns the partition on `node`, which may be this node.
+    pub(super) fn tell(&mut self, node: NodeId, message: PeerMessage) {
+        match &message {
+            PeerMessage::Transaction { group, .. } | PeerMessage::Share { group, .. }
+                if node == self.node =>
+            {
+                let owner = shard_of(*group, self.shard_count);
+                self.out.messages.push((owner, Event::Peer { from: node, message }));
+            }
+            _ => self.out.peer.push(PeerOut { node, message }),
+        }
+    }
+
+    /// Runs a job on a helper thread. The result comes back as an event.
+    pub(super) fn start_job(&mut self, owner: JobOwner, job: Job) {
+        let id = JobId(self.number());
+        self.jobs.insert(id, owner);
+        self.out.jobs.push((id, job));
+    }
+
+    /// Returns a number that this shard has not used before.
+    pub(super) fn number(&mut self) -> u64 {
+        self.next_number += 1;
+        self.next_number
+    }
+
+    pub(super) fn set_timer(&mut self, at_ms: u64, timer: Timer) {
+        self.timers.insert((at_ms, timer));
+    }
+
+    /// Reports a fatal error. The pump then terminates the process.
+    pub(super) fn fail(&mut self, why: String) {
+        self.out.fatal.get_or_insert(why);
+    }
+
+    /// Makes a request wait until an entry is applied.
+    pub(super) fn wait_for(&mut self, group: RaftGroupId, waiter: Waiter) {
+        if let Some(partition) = self.partitions.get_mut(&group) {
+            partition.wait_applied(waiter);
+        }
+    }
+
+    /// Records that a producer's batch was rejected or may have been sent to another leader. The producer's
+    /// next batch may therefore arrive out of sequence.
+    pub(super) fn expect_gaps(&mut self, group: RaftGroupId) {
+        if let Some(partition) = self.partitions.get_mut(&group) {
+            partition.gaps.expect(self.now.mono_ms);
+        }
+    }
+
+    /// Returns the current term if this replica leads the Raft group and may serve requests.
+    pub(super) fn leading(&self, group: RaftGroupId) -> Result<Term, ProduceOutcome> {
+        match self.driver.leadership(group) {
+            Some(Leadership::Leader { term }) => Ok(term),
+            Some(_) => Err(self.not_leader(group)),
+            None => Err(ProduceOutcome::refused(self.absence(group))),
+        }
+    }
+
+    /// Returns the partition and the current term if this replica is the leader.
+    pub(super) fn led(&self, group: RaftGroupId) -> Result<(&Partition, Term), ErrorCode> {
+        let partition = self.partitions.get(&group).ok_or_else(|| self.absence(group))?;
+        match self.driver.leadership(group) {
+            Some(Leadership::Leader { term }) => Ok((partition, term)),
+            _ => Err(ErrorCode::NotLeaderOrFollower),
+        }
+    }
+
+    /// Returns whether this replica is the leader but has no recent quorum contact to confirm it.
+    pub(super) fn lacks_contact(&self, group: RaftGroupId) -> bool {
+        matches!(self.driver.leadership(group), Some(Leadership::Leader { .. }))
+            && self.voter_count(group) > 1
+            && !self.driver.has_quorum_contact(group, self.now.mono_ms)
+    }
+
+    /// Returns the NOT_LEADER_OR_FOLLOWER outcome for a producer.
+    pub(super) fn not_leader(&self, group: RaftGroupId) -> ProduceOutcome {
+        let mut outcome = ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower);
+        (outcome.leader, outcome.is_orphaned) = self.leader_elsewhere(group);
+        outcome
+    }
+
+    /// Returns the leader as in [`Self::leader_hint`], and whether no leader has been known for longer than
+    /// an election takes. In that case this replica may be isolated, and other nodes have better information.
+    pub(super) fn leader_elsewhere(&self, group: RaftGroupId) -> (Option<LeaderHint>, bool) {
+        let hint = self.leader_hint(group);
+        let since_ms = self.partitions.get(&group).and_then(|partition| partition.leaderless_since_ms);
+        let after_ms = self.limits.timing.scaled(ORPHANED_AFTER_MS);
+        let is_long = since_ms.is_some_and(|since_ms| since_ms + after_ms <= self.now.mono_ms);
+        (hint, hint.is_none() && is_long)
+    }
+
+    /// Returns the leader according to Raft or the metadata snapshot, or `None` if the last known leader is
+    /// this node.
+    pub(super) fn leader_hint(&self, group: RaftGroupId) -> Option<LeaderHint> {
+        if let Some(Leadership::Follower { leader, term }) = self.driver.leadership(group)
+            && let Some(node) = self.node_of(group, leader)
+        {
+            return Some(LeaderHint { node, epoch: term.leader_epoch() });
+        }
+        let leader = self.placement(group)?.leader?;
+        (leader.node != self.node).then_some(LeaderHint { node: leader.node, epoch: leader.epoch })
+    }
+
+    /// Returns the error code for a partition that this shard does not have.
+    pub(super) fn absence(&self, group: RaftGroupId) -> ErrorCode {
+        match self.damaged.contains_key(&group) {
+            true => ErrorCode::KafkaStorageError,
+            false => ErrorCode::UnknownTopicOrPartition,
+        }
+    }
+
+    /// Returns whether the Raft group temporarily cannot accept a proposal of `bytes` bytes: a leadership
+    /// transfer is in progress, the new leader is not known yet, or too much of the log is uncommitted.
+    pub(super) fn takes_no_proposals(&self, group: RaftGroupId, bytes: usize) -> bool {
+        match self.driver.may_propose(group, bytes) {
+            Err(ProposeError::Transferring | ProposeError::Full) => true,
+            Err(ProposeError::NotLeader) => {
+                let leaderless = matches!(self.driver.leadership(group), Some(Leadership::Unknown { .. }));
+                // Only a leader has a non-empty ISR. If the ISR is still set, this replica has just lost
+                // leadership, and will process that in the next step.
+                let expects = |partition: &Partition| {
+                    self.now.mono_ms < partition.successor_until_ms || !partition.in_sync.nodes().is_empty()
+                };
+                leaderless && self.partitions.get(&group).is_some_and(expects)
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn voter_count(&self, group: RaftGroupId) -> usize {
+        self.driver.configuration(group).map_or(0, |configuration| configuration.voters.len())
+    }
+
+    /// Returns how many in-sync replicas acks=all requires: `min.insync.replicas`, or all replicas if there
+    /// are fewer.
+    ///
+    /// A replica that is being added counts only once it has caught up and become a voter, so a reassignment
+    /// never causes writes to be rejected.
+    pub(super) fn in_sync_wanted(&self, group: RaftGroupId) -> usize {
+        let Some(partition) = self.partitions.get(&group) else { return 0 };
+        let configured = partition.config.min_insync_replicas as usize;
+        let voter_count = partition.in_sync.voter_count;
+        if configured <= voter_count {
+            return configured;
+        }
+        let placed = self.placement(group).map_or(0, |view| view.replicas.len() - view.adding.len());
+        configured.min(placed.max(voter_count))
+    }
+
+    /// Records that a follower has responded. Produce requests may be waiting for more replicas than a
+    /// quorum.
+    pub(super) fn follower_heard(&mut self, group: RaftGroupId) {
+        if self.partitions.get(&group).is_some_and(|partition| !partition.lagging_waiters.is_empty()) {
+            self.changed.progressed.insert(group);
+        }
+    }
+
+    /// The node of a replica.
+    pub(super) fn node_of(&self, group: RaftGroupId, peer: PeerId) -> Option<NodeId> {
+        let members = &self.partitions.get(&group)?.members;
+        members.iter().find(|member| member.peer == peer).map(|member| member.node)
+    }
+
+    /// Returns the node of a replica, provided that the peer connection to that node is up and the replica
+    /// has not been replaced.
+    pub(super) fn reachable(&self, group: RaftGroupId, peer: PeerId) -> Option<NodeId> {
+        let node = self.node_of(group, peer).filter(|node| self.nodes_up.contains(node))?;
+        (!self.partitions.get(&group)?.gone.contains(&peer)).then_some(node)
+    }
+
+    /// Returns all replicas on a node. While a node that lost its disk is catching up, it has two replicas of
+    /// a partition: the old one and its replacement.
+    pub(super) fn replicas_on(&self, node: NodeId) -> Vec<(RaftGroupId, PeerId)> {
+        let on_node = |(group, partition): (&RaftGroupId, &Partition)| {
+            let group = *group;
+            let here = partition.members.iter().filter(move |member| member.node == node);
+            here.map(move |member| (group, member.peer)).collect::<Vec<_>>()
+        };
+        self.partitions.iter().flat_map(on_node).collect()
+    }
+
+    /// Returns the partition's metadata, or `None` for the metadata Raft group or if the topic was deleted.
+    pub(super) fn placement(&self, group: RaftGroupId) -> Option<&PartitionView> {
+        let name = &self.partitions.get(&group)?.name;
+        self.snapshot.partition(&name.topic_id, name.index)
+    }
+
+    /// Returns this node's replica of a partition, if this shard owns the partition. Returns `None` while the
+    /// node is registered with another data directory, because the replicas in the metadata then belong to
+    /// that directory.
+    pub(super) fn own_replica(&self, partition: &PartitionView) -> Option<PeerId> {
+        if shard_of(partition.group, self.shard_count) != self.id || !self.is_registered(&self.snapshot) {
+            return None;
+        }
+        partition.replica_on(self.node).map(|replica| replica.peer)
+    }
+
+    /// Returns whether this node is registered with its current data directory.
+    pub(super) fn is_registered(&self, snapshot: &Snapshot) -> bool {
+        let directory = uuid::Uuid::from_bytes(self.directory);
+        snapshot.brokers.get(&self.node).is_some_and(|broker| broker.directory == directory)
+    }
+
+    /// Applies a partition's new replica assignment. Raft does not wait for new members on unreachable nodes.
+    pub(super) fn members_placed(&mut self, group: RaftGroupId, placed: Vec<Replica>) {
+        let Some(partition) = self.partitions.get_mut(&group) else { return };
+        let before = std::mem::replace(&mut partition.members, placed);
+        self.tell_unreachable(group, &before);
+    }
+
+    /// Tells Raft which members are unreachable, skipping those in `known`.
+    ///
+    /// A leader lets its Raft group become quiescent without waiting for such a member, until the member's
+    /// peer connection comes up. Replicas that have been replaced are also reported as unreachable. Otherwise
+    /// the leader would wait for them, and keep the Raft group active while their replacements catch up.
+    pub(super) fn tell_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
+        let Some(partition) = self.partitions.get_mut(&group) else { return };
+        let gone = gone_among(&partition.members);
+        let before = std::mem::replace(&mut partition.gone, gone);
+        let is_lost = |member: &&Replica| {
+            let is_away = !self.nodes_up.contains(&member.node) && !known.contains(member);
+            is_away || partition.gone.contains(&member.peer) && !before.contains(&member.peer)
+        };
+        for member in partition.members.iter().filter(|member| member.node != self.node).filter(is_lost) {
+            self.driver.peer_lost(group, member.peer, 0, false);
+        }
+    }
+
+    /// Tells Raft that a message could not be sent. Raft then waits for the follower to respond before it
+    /// resends the message, because an immediate retry would fail too.
+    pub(super) fn not_sent(&mut self, group: RaftGroupId, to: PeerId, kind: MessageType) {
+        match kind {
+            MessageType::MsgSnapshot => self.driver.report_snapshot(group, to, false),
+            MessageType::MsgAppend => self.driver.report_unreachable(group, to),
+            _ => {}
+        }
+    }
+
+    /// Proposes to delete all records below `before`. Returns the outcome if it is known immediately.
+    pub(super) fn propose_log_start(
+        &mut self,
+        group: RaftGroupId,
+        before: KafkaOffset,
+        who: Waiting,
+    ) -> Option<Result<KafkaOffset, ErrorCode>> {
+        let partition = match self.led(group) {
+            Ok((partition, _)) => partition,
+            Err(error) => return Some(Err(error)),
+        };
+        let target = if before == KafkaOffset(-1) { partition.high_watermark } else { before };
+        if target < KafkaOffset(0) || target > partition.high_watermark {
+            return Some(Err(ErrorCode::OffsetOutOfRange));
+        }
+        if target <= partition.log_start {
+            return Some(Ok(partition.log_start));
+        }
+        let data = offset_payload(target);
+        match self.driver.propose(group, Proposal { kind: EntryKind::LogStart, data }) {
+            Ok((index, term)) => {
+                self.wait_for(group, Waiter { index, term, who });
+                None
+            }
+            Err(_) => Some(Err(ErrorCode::NotLeaderOrFollower)),
+        }
+    }
+
+    /// Proposes a new log start offset without waiting for the commit. The caller has already set
+    /// [`crate::partition::Partition::trimming`].
+    pub(super) fn propose_trim(&mut self, group: RaftGroupId, start: KafkaOffset) {
+        if is_planted(Bug::TrimmedAlone) && group != RaftGroupId::METADATA {
+            return self.trim_alone(group, start);
+        }
+        let data = offset_payload(start);
+        if self.driver.propose(group, Proposal { kind: EntryKind::LogStart, data }).is_err()
+            && let Some(partition) = self.partitions.get_mut(&group)
+        {
+            partition.trimming = false;
+        }
+    }
+
+    /// Implements the planted bug [`Bug::TrimmedAlone`].
+    fn trim_alone(&mut self, group: RaftGroupId, start: KafkaOffset) {
+        if let Some(partition) = self.partitions.get_mut(&group) {
+            partition.trimming = false;
+            partition.log_start = start;
+        }
+    }
+
+    /// Returns whether requests are served normally.
+    pub(super) fn serves(&self) -> bool {
+        matches!(self.stopping, Stopping::No | Stopping::HandingOver)
+    }
+
+    /// Returns whether background work on partition files and WAL segments continues.
+    ///
+    /// The work stops once the final WAL write of a shutdown has started, unless the WAL is waiting for a
+    /// segment to be released. The exception is needed because another shard of this node may still be
+    /// completing its requests. Meanwhile other nodes may send entries to this shard, and those entries must
+    /// become durable.
+    pub(super) fn works_on_files(&self) -> bool {
+        self.serves() || self.stopping == Stopping::Draining || self.wal.waits_for_release()
+    }
+}

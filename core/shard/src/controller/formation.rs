@@ -1,0 +1,214 @@
+//! Creates this node's replica of the metadata Raft group, by forming a new cluster or joining an existing
+//! one (`metadata/bootstrap.rs` decides which).
+//!
+//! Shard 0 only. A restart during this procedure is harmless: either Raft group 0 is already durable and the
+//! procedure is complete, or nothing has changed.
+
+use bytes::Bytes;
+use chronik_core_metadata::bootstrap::{ASK_EVERY_MS, Bootstrap, Decision, Hello, Standing};
+use chronik_core_metadata::command::MetadataReplica;
+use chronik_core_metadata::forward::{Answer, Ask, decode_ask, encode_ask};
+use chronik_core_metadata::image;
+use chronik_core_metadata::state::{MetadataReplicas, MetadataState};
+use chronik_raft::driver::NewGroup;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
+use uuid::Uuid;
+
+use super::ControllerHost;
+use super::PlanAsker;
+use crate::context::ShardContext;
+use crate::message::{PeerMessage, PeerOut};
+use crate::metrics::limits::Limit;
+use crate::open::OpenError;
+
+/// Delay before the other nodes are polled again after this node has learned something new.
+const SOON_MS: u64 = 20;
+
+impl ControllerHost {
+    /// Forms or joins a cluster, unless this node is already a member of one. If `peers` lists no other node,
+    /// a single-node cluster is formed immediately. Otherwise the node waits until the listed nodes have
+    /// responded.
+    ///
+    /// # Errors
+    /// If the initial Raft configuration is invalid.
+    pub(crate) fn begin_cluster(
+        &mut self,
+        context: &mut ShardContext,
+        peers: &[NodeId],
+    ) -> Result<(), OpenError> {
+        let (node, directory) = (context.node, Uuid::from_bytes(context.directory));
+        if context.driver.contains(RaftGroupId::METADATA) {
+            self.name_metadata_members(context);
+        } else if peers.iter().all(|peer| *peer == node) {
+            let founder = MetadataReplica { node, peer: PeerId(1), directory };
+            let replicas = MetadataReplicas { replicas: vec![founder], ..MetadataReplicas::default() };
+            self.make_metadata_group(context, founder.peer, replicas)?;
+        } else {
+            self.bootstrap = Some(Bootstrap::new(node, directory, peers.to_vec()));
+        }
+        self.run_tasks_within(context, 0);
+        Ok(())
+    }
+
+    /// Polls the other nodes for their bootstrap state, and acts on the responses so far.
+    pub(crate) fn bootstrap(&mut self, context: &mut ShardContext) {
+        let Some(bootstrap) = &self.bootstrap else { return };
+        let body = encode_ask(&Ask::Hello { raft: self.own.raft.clone() });
+        let asked: Vec<NodeId> = bootstrap.others().intersection(&context.nodes_up).copied().collect();
+        for node in asked {
+            context.out.peer.push(PeerOut { node, message: PeerMessage::Ask { id: 0, body: body.clone() } });
+        }
+        self.decide_bootstrap(context);
+        self.run_tasks_within(context, ASK_EVERY_MS);
+    }
+
+    fn decide_bootstrap(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        let Some(bootstrap) = &self.bootstrap else { return };
+        let made = match bootstrap.decide(now_ms) {
+            Decision::Wait(why) => return self.complain(context, &why, false),
+            Decision::Obstructed(why) => return self.complain(context, &why, true),
+            Decision::Register { through } => {
+                self.forwards.set_hint(Some(through));
+                self.complain(context, "this node is joining its cluster", false);
+                return self.register(context);
+            }
+            Decision::Form { peer, founders } => {
+                tracing::info!(peer = peer.0, members = founders.len(), "forming the metadata quorum");
+                let replicas = MetadataReplicas { replicas: founders, ..MetadataReplicas::default() };
+                self.make_metadata_group(context, peer, replicas)
+            }
+            Decision::Join { peer, replicas } => {
+                tracing::info!(peer = peer.0, "joining the metadata quorum");
+                self.make_metadata_group(context, peer, replicas)
+            }
+        };
+        match made {
+            Ok(()) => self.end_bootstrap(context),
+            Err(error) => context.fail(error.to_string()),
+        }
+    }
+
+    fn end_bootstrap(&mut self, context: &mut ShardContext) {
+        self.bootstrap = None;
+        self.obstacle = None;
+        self.leaders.begin();
+        self.run_tasks_within(context, 0);
+    }
+
+    /// Creates Raft group 0 with these members. The initial metadata contains only the member list.
+    fn make_metadata_group(
+        &mut self,
+        context: &mut ShardContext,
+        peer: PeerId,
+        replicas: MetadataReplicas,
+    ) -> Result<(), OpenError> {
+        let group = RaftGroupId::METADATA;
+        let voters: Vec<PeerId> = replicas.base().iter().map(|member| member.peer).collect();
+        let campaigns = voters.iter().min() == Some(&peer);
+        let snapshot_data: Bytes = image::encode(&MetadataState::of_members(replicas)).into();
+        let new = NewGroup {
+            group,
+            peer,
+            voters,
+            configuration_index: RaftIndex(0),
+            snapshot_data: snapshot_data.clone(),
+        };
+        context
+            .driver
+            .create_group(new, &mut context.wal)
+            .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
+        self.metadata_installed(context, RaftIndex(0), &snapshot_data);
+        if campaigns {
+            // Campaign without waiting for an election timeout. If the other nodes have not created the Raft
+            // group yet, the timeout starts a later election.
+            context.driver.campaign(group);
+        }
+        Ok(())
+    }
+
+    /// Handles a request from another node to this node's shard 0. Returns the leadership transfers that the
+    /// other node asks for, if any.
+    pub(crate) fn asked(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        ask: u64,
+        body: &Bytes,
+    ) -> Vec<(RaftGroupId, NodeId)> {
+        match decode_ask(body) {
+            Ok(Ask::Hello { raft }) => {
+                if let Some(raft) = raft {
+                    context.limit_hit(Limit::JoiningNodes, self.builder.has_no_room_for_guest(from).into());
+                    self.builder.guest_known(from, raft);
+                }
+                let hello = self.hello(context);
+                self.answer_node(context, from, ask, &Answer::Hello(hello));
+            }
+            Ok(Ask::LogEnd) => self.tell_log_end(context, from, ask),
+            Ok(Ask::Transfer { transfers }) => return transfers,
+            Ok(Ask::Request { id, timeout_ms, request }) => {
+                if !self.leads() || self.has_too_many_plans() {
+                    let leader = self.metadata_leader(context);
+                    self.answer_node(context, from, ask, &Answer::NotController { leader });
+                } else {
+                    let asker = PlanAsker::Node { node: from, ask };
+                    self.plan_request(context, asker, id, &request, timeout_ms);
+                }
+            }
+            Err(error) => {
+                tracing::warn!(node = from.0, %error, "cannot decode a controller request from another node")
+            }
+        }
+        Vec::new()
+    }
+
+    /// Returns this node's bootstrap state.
+    fn hello(&self, context: &ShardContext) -> Hello {
+        if let Some(bootstrap) = &self.bootstrap {
+            return bootstrap.hello(context.now.mono_ms);
+        }
+        let leads =
+            matches!(context.driver.leadership(RaftGroupId::METADATA), Some(Leadership::Leader { .. }));
+        let brokers = self.state.brokers().iter();
+        let standing = Standing::Member {
+            cluster_id: self.state.cluster_id().map(|id| id.to_string()),
+            replicas: (**self.state.metadata_replicas()).clone(),
+            leader: if leads { Some(context.node) } else { self.metadata_leader(context) },
+            addresses: brokers.filter_map(|(node, broker)| Some((*node, broker.raft.clone()?))).collect(),
+        };
+        Hello { node: context.node, directory: Uuid::from_bytes(context.directory), standing }
+    }
+
+    /// Handles another node's report of its bootstrap state.
+    pub(crate) fn hello_heard(&mut self, context: &mut ShardContext, from: NodeId, hello: Hello) {
+        let now_ms = context.now.mono_ms;
+        let Some(bootstrap) = &mut self.bootstrap else { return };
+        let before = bootstrap.hello(now_ms);
+        bootstrap.heard(from, hello, now_ms);
+        let has_news = bootstrap.hello(now_ms) != before;
+        self.decide_bootstrap(context);
+        if has_news {
+            // This node's state has changed, so exchange states again soon instead of at the next regular
+            // poll.
+            self.run_tasks_within(context, SOON_MS);
+        }
+    }
+
+    /// Reports why this node cannot join its cluster: immediately in `/health`, and rate-limited in the
+    /// server log.
+    pub(crate) fn complain(&mut self, context: &mut ShardContext, why: &str, is_error: bool) {
+        let now_ms = context.now.mono_ms;
+        let is_new = self.obstacle.as_deref() != Some(why);
+        if is_new {
+            self.obstacle = Some(why.to_owned());
+        }
+        if self.may_complain(now_ms) {
+            match is_error {
+                true => tracing::error!("{why}"),
+                false => tracing::info!("{why}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Routes requests to the active controller. A request is planned locally if this node is the active
+//! controller, and forwarded otherwise. It is resent when leadership moves or a peer connection fails, until
+//! it is answered or times out.
+//!
+//! ```text
+//! submit ─▶ Waiting ──(this node leads)─────▶ Planned ─▶ reply
+//!              ▲  └──(another node leads)──▶ Sent ─▶ Answered ─▶ reply, once this node has applied the change
+//!              └── leader changed, connection lost, or no response for a while ──┘
+//! ```
+//! Every request carries an id, so that a resent request is not executed twice (core/docs/safety.md, rule
+//! 21). Shard 0 only. Invariants: a node never sends to itself; the number of pending requests is bounded;
+//! each ends by its deadline.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chronik_core_metadata::command::RequestId;
+use chronik_core_metadata::controller::acls::NOT_YET;
+use chronik_core_metadata::forward::{Answer, Ask, decode_answer, encode_answer, encode_ask};
+use chronik_net_codec::peer_protocol::{GROUPS_FROM, SECURITY_FROM};
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex};
+use kafka_protocol::ResponseError;
+use uuid::Uuid;
+
+use super::ControllerHost;
+use crate::context::ShardContext;
+use crate::controller::{ControllerReply, ControllerRequest};
+use crate::coordinators::MetadataWait;
+use crate::message::{Call, PeerMessage, PeerOut, Reply};
+use crate::{Event, Timer};
+
+/// Maximum number of pending requests per node. Further requests are rejected with NOT_CONTROLLER.
+const FORWARDS_MAX: usize = 10_000;
+
+/// Time without a response after which a request is resent, because a response can be lost with its peer
+/// connection.
+const RESEND_MS: u64 = 2_000;
+
+/// Retry delay for a request that no active controller can accept yet.
+const RETRY_MS: u64 = 50;
+
+/// Minimum time allowed for a change to commit once it has started, even if the client's timeout is shorter.
+/// This resembles Kafka, where the timeout covers only the time until the controller starts the change.
+const CHANGE_MS_MIN: u32 = 1_000;
+
+/// Time that a coordinator waits for the latest metadata before it retries.
+const METADATA_MS: u32 = 5_000;
+
+/// The originator of a request, which receives the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asker {
+    /// A connection of this node. A call id of 0 means that no reply is wanted.
+    Client(Call),
+    /// This node, which requests a block of producer ids.
+    ProducerIds,
+    /// This node, which registers as a broker.
+    Registration,
+    /// A coordinator of this node, which needs metadata that is at least as recent as its partition log.
+    Coordinator(MetadataWait),
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The request has not been handed to any node.
+    Waiting,
+    /// This node's controller is processing the request.
+    Planned,
+    /// The request was sent to node `to`. Every resend uses the same id, so the first response counts and the
+    /// receiver recognizes duplicates.
+    Sent { to: NodeId, at_ms: u64 },
+    /// The response has arrived. It is delivered once this node has applied the metadata log up to `index`.
+    Answered { index: RaftIndex, reply: ControllerReply },
+}
+
+#[derive(Debug)]
+struct Forward {
+    asker: Asker,
+    request: Box<ControllerRequest>,
+    deadline_ms: u64,
+    stage: Stage,
+}
+
+/// The pending controller requests of this node.
+#[derive(Debug, Default)]
+pub struct Forwards {
+    by_sequence: BTreeMap<u64, Forward>,
+    sequence: u64,
+    incarnation: u64,
+    /// The node to send requests to while Raft knows no leader.
+    hint: Option<NodeId>,
+}
+
+impl Forwards {
+    /// Creates an empty set for a node with this incarnation.
+    #[must_use]
+    pub fn new(incarnation: Uuid) -> Self {
+        let (_, low) = incarnation.as_u64_pair();
+        Self { incarnation: low, ..Self::default() }
+    }
+
+    /// Returns whether no request is pending.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_sequence.is_empty()
+    }
+
+    /// Records the node that another node reports as the active controller.
+    pub(crate) fn set_hint(&mut self, leader: Option<NodeId>) {
+        self.hint = leader;
+    }
+
+    /// Returns a message id for a query that is not a forwarded request.
+    pub(super) fn new_question(&mut self) -> u64 {
+        self.sequence += 1;
+        self.ask_number(self.sequence)
+    }
+
+    /// Returns the message id of a request. It depends on the incarnation, so it differs from the ids used
+    /// before a restart.
+    fn ask_number(&self, sequence: u64) -> u64 {
+        self.incarnation.wrapping_add(sequence)
+    }
+
+    /// Returns the unanswered request that was sent with this message id.
+    fn asked_as(&mut self, number: u64) -> Option<&mut Forward> {
+        let forward = self.by_sequence.get_mut(&number.wrapping_sub(self.incarnation))?;
+        matches!(forward.stage, Stage::Sent { .. } | Stage::Waiting).then_some(forward)
+    }
+}
+
+impl ControllerHost {
+    /// Handles a metadata change request from a client of this node.
+    pub(crate) fn admin_request(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        request: ControllerRequest,
+        timeout_ms: u32,
+    ) {
+        if timeout_ms == 0 {
+            // Do not start the change: where possible, a request that is reported as timed out should have no
+            // effect.
+            let why = "the request was not started because its timeout is 0".to_owned();
+            let refused = ControllerReply::Refused(ResponseError::RequestTimedOut, why);
+            return self.tell_asker(context, Asker::Client(call), refused);
+        }
+        self.submit(context, Asker::Client(call), request, timeout_ms.max(CHANGE_MS_MIN));
+    }
+
+    /// Submits a request for the active controller.
+    pub(crate) fn submit(
+        &mut self,
+        context: &mut ShardContext,
+        asker: Asker,
+        request: ControllerRequest,
+        timeout_ms: u32,
+    ) {
+        let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
+        if self.forwards.by_sequence.len() >= FORWARDS_MAX {
+            let why = "too many metadata changes are pending on this node".to_owned();
+            return self.tell_asker(
+                context,
+                asker,
+                ControllerReply::Refused(ResponseError::NotController, why),
+            );
+        }
+        self.forwards.sequence += 1;
+        let sequence = self.forwards.sequence;
+        let forward = Forward { asker, request: Box::new(request), deadline_ms, stage: Stage::Waiting };
+        self.forwards.by_sequence.insert(sequence, forward);
+        context.set_timer(deadline_ms, Timer::Forward(sequence));
+        self.proceed(context, sequence);
+    }
+
+    /// Plans a waiting request locally, or sends it to the active controller.
+    fn proceed(&mut self, context: &mut ShardContext, sequence: u64) {
+        let (now_ms, too_many) = (context.now.mono_ms, self.has_too_many_plans());
+        let leader = self.metadata_leader(context);
+        let leads = self.leads();
+        let id = RequestId { node: context.node, incarnation: self.forwards.incarnation, sequence };
+        let number = self.forwards.ask_number(sequence);
+        let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) else { return };
+        let timeout_ms = u32::try_from(forward.deadline_ms.saturating_sub(now_ms)).unwrap_or(u32::MAX);
+        if leads && !too_many {
+            forward.stage = Stage::Planned;
+            let request = forward.request.clone();
+            return self.plan_request(context, super::PlanAsker::Own(sequence), id, &request, timeout_ms);
+        }
+        let reachable = leader.filter(|leader| context.nodes_up.contains(leader));
+        let Some(to) = reachable.filter(|_| !leads) else { return self.run_tasks_within(context, RETRY_MS) };
+        if forward.request.is_of_security()
+            && !self.state.has_security()
+            && context.is_older_than(to, SECURITY_FROM)
+        {
+            let refusal = ControllerReply::Refused(ResponseError::UnsupportedVersion, NOT_YET.to_owned());
+            return self.end_forward(context, sequence, Some(refusal));
+        }
+        if matches!(*forward.request, ControllerRequest::UseGroups) && context.is_older_than(to, GROUPS_FROM)
+        {
+            return self.end_forward(context, sequence, None);
+        }
+        forward.stage = Stage::Sent { to, at_ms: now_ms };
+        let body = encode_ask(&Ask::Request { id, timeout_ms, request: (*forward.request).clone() });
+        context.out.peer.push(PeerOut { node: to, message: PeerMessage::Ask { id: number, body } });
+        self.run_tasks_within(context, RESEND_MS);
+    }
+
+    /// Returns the active controller if it is known and is another node.
+    pub(crate) fn metadata_leader(&self, context: &ShardContext) -> Option<NodeId> {
+        let group = RaftGroupId::METADATA;
+        let leader = match context.driver.leadership(group) {
+            Some(Leadership::Follower { leader, .. }) => context.node_of(group, leader),
+            Some(Leadership::Leader { .. } | Leadership::Elected { .. }) => None,
+            Some(Leadership::Unknown { .. }) | None => self.forwards.hint,
+        };
+        leader.filter(|leader| *leader != context.node)
+    }
+
+    /// Retries the waiting requests, and resends those whose destination is unreachable, is no longer the
+    /// leader or has not responded in time.
+    pub(crate) fn proceed_all(&mut self, context: &mut ShardContext) {
+        let (now_ms, leader) = (context.now.mono_ms, self.metadata_leader(context));
+        let leads = self.leads();
+        let mut due = Vec::new();
+        for (sequence, forward) in &mut self.forwards.by_sequence {
+            let stale = match &forward.stage {
+                Stage::Waiting => true,
+                Stage::Sent { to, at_ms } => {
+                    let is_elsewhere = leads || leader.is_some_and(|leader| leader != *to);
+                    is_elsewhere || at_ms + RESEND_MS <= now_ms || !context.nodes_up.contains(to)
+                }
+                Stage::Planned | Stage::Answered { .. } => false,
+            };
+            if stale {
+                forward.stage = Stage::Waiting;
+                due.push(*sequence);
+            }
+        }
+        due.into_iter().for_each(|sequence| self.proceed(context, sequence));
+    }
+
+    /// Requeues a request for the next active controller, because this node has lost leadership.
+    pub(crate) fn forward_again(&mut self, context: &mut ShardContext, sequence: u64) {
+        if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence) {
+            forward.stage = Stage::Waiting;
+            self.run_tasks_within(context, 0);
+        }
+    }
+
+    /// Handles a response from another node.
+    pub(crate) fn answered(&mut self, context: &mut ShardContext, from: NodeId, number: u64, body: &Bytes) {
+        let answer = match decode_answer(body) {
+            Ok(answer) => answer,
+            Err(error) => {
+                return tracing::warn!(node = from.0, %error, "cannot decode a controller response from another node");
+            }
+        };
+        match answer {
+            Answer::Hello(hello) => self.hello_heard(context, from, hello),
+            Answer::LogEnd { peer, end } => self.log_end_told(context, number, peer, end),
+            Answer::Done { index, reply } => {
+                let Some(forward) = self.forwards.asked_as(number) else { return };
+                forward.stage = Stage::Answered { index, reply };
+                self.forwards_applied(context);
+            }
+            Answer::NotController { leader } => {
+                let Some(forward) = self.forwards.asked_as(number) else { return };
+                if !matches!(forward.stage, Stage::Sent { to, .. } if to == from) {
+                    return;
+                }
+                forward.stage = Stage::Waiting;
+                self.forwards.hint = leader;
+                // An immediate retry would go to the same node, before either node has learned of the new
+                // leader.
+                self.run_tasks_within(context, RETRY_MS);
+            }
+        }
+    }
+
+    /// Delivers the responses whose changes this node has published.
+    pub(crate) fn forwards_applied(&mut self, context: &mut ShardContext) {
+        let joins = !context.driver.contains(RaftGroupId::METADATA);
+        let readable = self.readable();
+        let is_due = |(sequence, forward): (&u64, &Forward)| match &forward.stage {
+            Stage::Answered { index, .. } if joins || *index <= readable => Some(*sequence),
+            _ => None,
+        };
+        let due: Vec<u64> = self.forwards.by_sequence.iter().filter_map(is_due).collect();
+        for sequence in due {
+            self.end_forward(context, sequence, None);
+        }
+    }
+
+    /// Delivers a reply from this node's own controller.
+    pub(crate) fn forward_done(&mut self, context: &mut ShardContext, sequence: u64, reply: ControllerReply) {
+        self.end_forward(context, sequence, Some(reply));
+    }
+
+    /// Handles a request that has timed out.
+    pub(crate) fn forward_timed_out(&mut self, context: &mut ShardContext, sequence: u64) {
+        // A change request is complete once the active controller has confirmed it. A request to catch up on
+        // the metadata is complete only when this node has applied that metadata, so it times out even if it
+        // was confirmed.
+        if let Some(forward) = self.forwards.by_sequence.get_mut(&sequence)
+            && forward.request.is_catch_up()
+        {
+            forward.stage = Stage::Waiting;
+        }
+        let why = "the active controller did not respond in time".to_owned();
+        self.end_forward(
+            context,
+            sequence,
+            Some(ControllerReply::Refused(ResponseError::RequestTimedOut, why)),
+        );
+    }
+
+    /// Completes a request with the response that has arrived for it, or with `reply` if there is none.
+    fn end_forward(&mut self, context: &mut ShardContext, sequence: u64, reply: Option<ControllerReply>) {
+        let Some(forward) = self.forwards.by_sequence.remove(&sequence) else { return };
+        context.timers.remove(&(forward.deadline_ms, Timer::Forward(sequence)));
+        let answered = match forward.stage {
+            Stage::Answered { reply, .. } => Some(reply),
+            Stage::Waiting | Stage::Planned | Stage::Sent { .. } => None,
+        };
+        if let Some(reply) = answered.or(reply) {
+            self.tell_asker(context, forward.asker, reply);
+        }
+    }
+
+    fn tell_asker(&mut self, context: &mut ShardContext, asker: Asker, reply: ControllerReply) {
+        match asker {
+            Asker::Client(Call { id: 0, .. }) => {}
+            Asker::Client(call) => context.reply(call, Reply::Controller(Box::new(reply))),
+            Asker::ProducerIds => self.producer_ids_asked(context),
+            Asker::Registration => self.registration_answered(context, &reply),
+            Asker::Coordinator(wait) => {
+                // The published snapshot is sent before this event, so the coordinator's shard already has it
+                // when the event arrives.
+                let is_known = matches!(reply, ControllerReply::AutoCreate(_));
+                context.out.messages.push((wait.shard, Event::MetadataKnown(wait, is_known)));
+            }
+        }
+    }
+
+    /// Requests the latest metadata for a coordinator of this node (shard 0 only).
+    pub(crate) fn metadata_asked(&mut self, context: &mut ShardContext, wait: MetadataWait) {
+        self.submit(context, Asker::Coordinator(wait), ControllerRequest::CATCH_UP, METADATA_MS);
+    }
+
+    /// Sends the response to another node's request.
+    pub(crate) fn answer_node(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        ask: u64,
+        answer: &Answer,
+    ) {
+        self.send_answer(context, node, ask, encode_answer(answer));
+    }
+
+    /// Like [`Self::answer_node`], for a response that is already encoded.
+    pub(crate) fn send_answer(&mut self, context: &mut ShardContext, node: NodeId, ask: u64, body: Bytes) {
+        context.out.peer.push(PeerOut { node, message: PeerMessage::Answer { id: ask, body } });
+    }
+}

@@ -1,0 +1,258 @@
+//! Exchanges partition leaders with the other nodes, and tracks which nodes are reachable. A node announces
+//! leader changes immediately. It also announces all partitions that it leads every few seconds, and when
+//! another node comes up.
+//!
+//! ```text
+//! shards of this node ─LeaderEvent─▶ shard 0 ─▶ snapshot of this node
+//!                                        └──▶ Leaders message to every other node that is up (once per step)
+//! ```
+//! Only the leader's node announces a partition to other nodes, so each event has one source. A follower
+//! reports its leader only to its own node. Events for topics that are not in the local metadata yet are
+//! kept, up to a limit, until the topic appears.
+//!
+//! Shard 0 only. Invariants: an event from an older term changes nothing; the absence of a leader is never
+//! announced.
+
+use std::collections::BTreeMap;
+
+use chronik_core_metadata::snapshot::SnapshotBuilder;
+use chronik_core_metadata::state::Change;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, RaftGroupId};
+use uuid::Uuid;
+
+use super::ControllerHost;
+use crate::context::ShardContext;
+use crate::message::{LeaderEvent, PeerMessage, PeerOut};
+
+/// Interval at which all partitions that this node leads are announced again.
+const TELL_ALL_EVERY_MS: u64 = 3_000;
+/// Maximum number of events per message: about 100 KiB.
+const EVENTS_PER_MESSAGE_MAX: usize = 2_048;
+/// Maximum number of events kept for unknown topics. Events are repeated every few seconds, so none is lost
+/// permanently.
+const PENDING_MAX: usize = 20_000;
+/// Time after which an unreachable broker is left out of Metadata responses. This is longer than a process
+/// restart takes.
+const FENCE_AFTER_MS: u64 = 3_000;
+
+/// Leader and reachability state that is not part of the metadata snapshot.
+#[derive(Debug, Default)]
+pub struct KnownLeaders {
+    /// The partitions that this node leads, as last announced.
+    led: BTreeMap<(Uuid, i32), LeaderEvent>,
+    /// Changes to announce at the end of the step.
+    news: Vec<LeaderEvent>,
+    /// Events of partitions that are not known yet.
+    pending: BTreeMap<(Uuid, i32), LeaderEvent>,
+    told_all_at_ms: Option<u64>,
+    /// When each node last announced its leaders.
+    heard: BTreeMap<NodeId, u64>,
+    /// The time since which each unreachable broker has been down.
+    down_since: BTreeMap<NodeId, u64>,
+}
+
+impl KnownLeaders {
+    /// Returns when a node last announced its leaders. Only cluster members send these announcements.
+    pub(crate) fn heard_at_ms(&self, node: NodeId) -> Option<u64> {
+        self.heard.get(&node).copied()
+    }
+
+    /// Makes a full announcement due, because this node has just become a cluster member.
+    pub(crate) fn begin(&mut self) {
+        self.told_all_at_ms = None;
+    }
+
+    /// Applies an event, or keeps it until its partition is known.
+    fn take(&mut self, event: LeaderEvent, builder: &mut SnapshotBuilder) {
+        let key = (event.topic_id, event.partition);
+        if builder.has_partition(&event.topic_id, event.partition) {
+            builder.leader_changed(&event.topic_id, event.partition, event.term, event.leader);
+            if let Some(in_sync) = &event.in_sync {
+                builder.in_sync_changed(&event.topic_id, event.partition, event.term, in_sync);
+            }
+            return;
+        }
+        let known = self.pending.get(&key);
+        if known.is_some_and(|known| known.term >= event.term && event.in_sync.is_none())
+            || (known.is_none() && self.pending.len() >= PENDING_MAX)
+        {
+            return;
+        }
+        self.pending.insert(key, event);
+    }
+
+    /// Records a leader reported by a shard of this node. Partitions that this node leads are announced to
+    /// the other nodes.
+    fn report(&mut self, event: &LeaderEvent, this_node: NodeId) {
+        let key = (event.topic_id, event.partition);
+        let known = self.led.get(&key);
+        if event.leader != this_node {
+            if known.is_some_and(|known| known.term < event.term) {
+                self.led.remove(&key);
+            }
+            return;
+        }
+        let mut event = event.clone();
+        if let Some(known) = known {
+            if known.term > event.term {
+                return;
+            }
+            if known.term == event.term && event.in_sync.is_none() {
+                event.in_sync.clone_from(&known.in_sync);
+            }
+        }
+        self.led.insert(key, event.clone());
+        self.news.push(event);
+    }
+
+    /// Applies the kept events of newly created partitions, and drops those of deleted topics.
+    pub(crate) fn topics_changed(&mut self, change: &Change, builder: &mut SnapshotBuilder) {
+        let all_of = |id: Uuid| (id, i32::MIN)..=(id, i32::MAX);
+        match change {
+            Change::TopicCreated(topic) | Change::PartitionsAdded(topic, _) => {
+                let keys: Vec<(Uuid, i32)> =
+                    self.pending.range(all_of(topic.id)).map(|(key, _)| *key).collect();
+                for key in keys {
+                    if let Some(event) = self.pending.remove(&key) {
+                        self.take(event, builder);
+                    }
+                }
+            }
+            Change::TopicDeleted(topic) => {
+                for kept in [&mut self.pending, &mut self.led] {
+                    kept.retain(|(id, _), _| *id != topic.id);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl ControllerHost {
+    /// Records the new active controller.
+    pub(crate) fn metadata_leader_known(&mut self, context: &mut ShardContext, leader: NodeId) {
+        self.builder.controller_changed(leader);
+        self.run_tasks_within(context, 0);
+    }
+
+    /// Handles the leaders that shards of this node report.
+    pub(crate) fn leaders_reported(&mut self, context: &ShardContext, events: Vec<LeaderEvent>) {
+        for event in events {
+            self.leaders.report(&event, context.node);
+            self.leaders.take(event, &mut self.builder);
+        }
+    }
+
+    /// Handles another node's announcement of the partitions it leads.
+    pub(crate) fn leaders_told(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        events: Vec<LeaderEvent>,
+    ) {
+        let now_ms = context.now.mono_ms;
+        self.leaders.heard.insert(from, now_ms);
+        for event in events.into_iter().filter(|event| event.leader == from) {
+            self.leaders.take(event, &mut self.builder);
+        }
+    }
+
+    /// Announces this step's leader changes to the other nodes.
+    pub(crate) fn tell_news(&mut self, context: &mut ShardContext) {
+        if self.leaders.news.is_empty() {
+            return;
+        }
+        let news = std::mem::take(&mut self.leaders.news);
+        let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
+        nodes.into_iter().for_each(|node| self.tell_node(context, node, &news));
+    }
+
+    fn tell_node(&mut self, context: &mut ShardContext, node: NodeId, events: &[LeaderEvent]) {
+        // An empty list is sent too, to show that this node is alive.
+        let chunks = events.chunks(EVENTS_PER_MESSAGE_MAX).chain(events.is_empty().then_some(events));
+        for chunk in chunks {
+            context.out.peer.push(PeerOut { node, message: PeerMessage::Leaders(chunk.to_vec()) });
+        }
+    }
+
+    fn tell_all_to(&mut self, context: &mut ShardContext, nodes: &[NodeId]) {
+        if self.bootstrap.is_some() {
+            // A node that has not joined the cluster yet must not appear to be a live member.
+            return;
+        }
+        let led: Vec<LeaderEvent> = self.leaders.led.values().cloned().collect();
+        nodes.iter().for_each(|node| self.tell_node(context, *node, &led));
+    }
+
+    /// Handles a peer connection coming up or going down.
+    pub(crate) fn reachable_changed(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        reachable: bool,
+        refused: bool,
+    ) {
+        if refused {
+            self.leaders.heard.remove(&node);
+        }
+        if !reachable {
+            self.survey_lost(node);
+        }
+        if reachable {
+            self.leaders.down_since.remove(&node);
+            self.builder.broker_reachable(node, true);
+            self.tell_all_to(context, &[node]);
+        } else if let Some(bootstrap) = &mut self.bootstrap {
+            bootstrap.lost(node);
+        }
+        self.run_tasks_within(context, 0);
+    }
+
+    /// Notes the number of shards of another node, for the assignment of new partitions.
+    pub(crate) fn shard_count_known(&mut self, node: NodeId, count: u16) {
+        self.builder.shard_count_known(node, count);
+    }
+
+    /// Repeats the full announcement when it is due, and fences brokers that have been unreachable for too
+    /// long.
+    pub(crate) fn tell_again(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
+        let in_contact = self.is_in_contact(context);
+        let told = &mut self.leaders.told_all_at_ms;
+        let due = told.is_none_or(|at_ms| at_ms + TELL_ALL_EVERY_MS <= now_ms);
+        if due {
+            *told = Some(now_ms);
+        }
+        let brokers: Vec<NodeId> =
+            self.state.brokers().keys().copied().filter(|node| *node != context.node).collect();
+        self.leaders.down_since.retain(|node, _| brokers.contains(node));
+        for node in brokers {
+            if context.nodes_up.contains(&node) {
+                self.leaders.down_since.remove(&node);
+                self.builder.broker_reachable(node, true);
+                continue;
+            }
+            let since_ms = *self.leaders.down_since.entry(node).or_insert(now_ms);
+            // An isolated node cannot tell which brokers are up, so it lists all of them rather than none.
+            let fenced = in_contact && since_ms + FENCE_AFTER_MS <= now_ms;
+            self.builder.broker_reachable(node, !fenced);
+        }
+        if due {
+            self.tell_all_to(context, &nodes);
+        }
+    }
+
+    /// Returns whether this node is the active controller or can reach it.
+    fn is_in_contact(&self, context: &ShardContext) -> bool {
+        let group = RaftGroupId::METADATA;
+        match context.driver.leadership(group) {
+            Some(Leadership::Leader { .. }) => true,
+            Some(Leadership::Follower { leader, .. }) => {
+                context.node_of(group, leader).is_some_and(|node| context.nodes_up.contains(&node))
+            }
+            Some(Leadership::Elected { .. } | Leadership::Unknown { .. }) | None => false,
+        }
+    }
+}

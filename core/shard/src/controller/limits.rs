@@ -1,0 +1,90 @@
+//! Keeps the cluster metadata small enough for one WAL frame and one Raft snapshot. Runs on shard 0.
+//!
+//! Every node writes the metadata image as one frame, so an oversized image would stop all nodes. The active
+//! controller therefore rejects changes that would grow the metadata beyond its limit. Deletions and the
+//! cluster's own bookkeeping are accepted at any metadata size.
+
+use std::collections::VecDeque;
+
+use chronik_core_metadata::command::{self, Command};
+use chronik_core_metadata::names::is_internal;
+use chronik_core_metadata::state::{Change, DEPARTED_KEPT_MAX, REQUESTS_KEPT_MAX};
+use chronik_wal::types::RaftGroupId;
+
+use super::ControllerHost;
+use crate::context::ShardContext;
+use crate::metrics::limits::Limit;
+
+/// Maximum size of one change, which is one batch. It must fit a prepared WAL segment, or all later changes
+/// would wait behind it.
+const CHANGE_BYTES_MAX: u64 = 16 << 20;
+
+/// Time within which a node may resend a request. It resends after 2 s without a response, or when the active
+/// controller changes.
+const RESENT_WITHIN_MS: u64 = 5_000;
+
+/// When the remembered admin requests were applied, oldest first (monotonic ms).
+#[derive(Debug, Default)]
+pub(super) struct RequestTimes(VecDeque<u64>);
+
+impl ControllerHost {
+    /// The limit that these commands would exceed, if any.
+    pub(super) fn exceeded_limit(&mut self, context: &ShardContext, commands: &[Command]) -> Option<Limit> {
+        let bytes = encoded_bytes(commands);
+        if bytes > CHANGE_BYTES_MAX {
+            return Some(Limit::MetadataChange);
+        }
+        if !commands.iter().any(grows) {
+            return None;
+        }
+        // The estimate is the size of the last image plus all log entries since, even those that delete
+        // something. Writing a new image makes the estimate exact.
+        let image = context.driver.state(RaftGroupId::METADATA).map_or(0, |state| state.snapshot_data.len());
+        let pending: u64 = self.plans.values().filter(|plan| !plan.applied).map(|plan| plan.bytes).sum();
+        if image as u64 + self.bytes_since_image + pending + bytes <= context.limits.metadata_bytes_max {
+            return None;
+        }
+        self.wants_image = self.bytes_since_image > 0;
+        Some(Limit::MetadataSize)
+    }
+
+    /// Counts a limit hit if the change that was just applied evicted an entry from the metadata.
+    pub(super) fn note_evictions(&mut self, context: &ShardContext, change: &Change) {
+        match change {
+            Change::BrokerUnregistered(_) if self.state.departed_count() == DEPARTED_KEPT_MAX => {
+                context.limit_hit(Limit::RemovedBrokers, 1);
+            }
+            Change::RequestCompleted(_) if self.leads() => {
+                let (times, now_ms) = (&mut self.request_times.0, context.now.mono_ms);
+                times.push_back(now_ms);
+                let evicted = if times.len() > REQUESTS_KEPT_MAX { times.pop_front() } else { None };
+                // Only other nodes resend requests, so the eviction is harmless if none is connected.
+                if evicted.is_some_and(|at_ms| now_ms < at_ms + RESENT_WITHIN_MS)
+                    && !context.nodes_up.is_empty()
+                {
+                    context.limit_hit(Limit::AdminRequestIds, 1);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The size of the commands in the metadata log.
+pub(super) fn encoded_bytes(commands: &[Command]) -> u64 {
+    command::encode(commands).into_iter().map(|value| value.len() as u64).sum()
+}
+
+/// Returns whether a command adds something that users can create in unbounded numbers.
+fn grows(command: &Command) -> bool {
+    match command {
+        Command::CreateTopic { name, .. } => !is_internal(name),
+        Command::AddPartitions { .. } => true,
+        Command::ChangeConfigs { changes, .. } => changes.values().any(Option::is_some),
+        Command::SetCredential { credential, .. } => credential.is_some(),
+        Command::ChangeAcls { added, .. } => !added.is_empty(),
+        Command::ChangeQuotas { changes, .. } => changes.iter().any(|(_, value)| value.is_some()),
+        Command::ChangeTokens { stored, .. } => stored.is_some(),
+        _ => false,
+    }
+}

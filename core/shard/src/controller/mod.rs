@@ -1,0 +1,255 @@
+//! The controller on shard 0: runs the metadata quorum, publishes the metadata snapshot to all shards, and
+//! handles change requests.
+//!
+//! On every node, the metadata state is built from the committed log of Raft group 0. On the active
+//! controller, a [`Controller`] turns each request into a *plan*: the metadata commands to commit, and the
+//! response to send. Each plan takes the earlier, uncommitted plans into account, and is proposed as one
+//! batch. The response is sent when the plan's entry is applied and the partitions that it created have
+//! leaders, or when the request times out.
+//!
+//! Reading order:
+//! - `forward.rs`: forwarding requests to the active controller
+//! - `requests.rs`: turning a request into a plan
+//! - `proposals.rs`: proposing and committing plans
+//! - `refusals.rs`: remembered responses to requests that changed nothing
+//! - `state.rs`: applying, publishing and truncating the metadata log
+//! - `producer_ids.rs`, `quorum.rs`, `elections.rs`
+//! - `periodic.rs`: background tasks
+//! - `formation.rs`: forming or joining Raft group 0
+//! - `registration.rs`: registering this node as a broker
+//! - `leaders.rs`: partition leaders and node reachability
+//! - `recency.rs`: metadata freshness
+//!
+//! Invariants: a snapshot is published at most once per step, and before the responses that depend on it.
+//! Metadata reads never wait for the quorum. A leader plans changes only after it has applied an entry of its
+//! own term.
+
+pub mod elections;
+pub mod formation;
+pub mod forward;
+pub mod leaders;
+mod limits;
+mod periodic;
+mod producer_ids;
+mod proposals;
+pub mod quorum;
+mod recency;
+mod refusals;
+pub mod registration;
+mod requests;
+mod state;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use chronik_security::quota::Buckets;
+use chronik_wal::types::{NodeId, RaftIndex, TurnNumber};
+use rand::RngCore;
+use rand::rngs::SmallRng;
+use uuid::Uuid;
+
+pub use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
+pub use state::apply_batch;
+
+pub(crate) use crate::controller::proposals::PlanAsker;
+
+use chronik_core_metadata::bootstrap::Bootstrap;
+use chronik_core_metadata::controller::Controller;
+use chronik_core_metadata::producer_ids::ProducerIds;
+use chronik_core_metadata::recency::{Recency, Survey};
+use chronik_core_metadata::security::PasswordChange;
+use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
+use chronik_core_metadata::state::{Broker, Change, MetadataState};
+
+use self::elections::Elections;
+use self::forward::Forwards;
+use self::leaders::KnownLeaders;
+use self::refusals::Refusals;
+use self::registration::Registration;
+use super::message::Call;
+use crate::controller::proposals::PendingPlan;
+
+/// Minimum interval between log messages about why this node cannot join its cluster.
+const COMPLAIN_EVERY_MS: u64 = 5_000;
+
+/// A metadata snapshot that waits to be published. It is published once this node has durably stored a commit
+/// index that covers all its entries.
+struct Unpublished {
+    turn: TurnNumber,
+    snapshot: Arc<Snapshot>,
+    changes: Arc<[Change]>,
+    /// The last entry that the snapshot includes.
+    applied: RaftIndex,
+}
+
+/// The controller state of shard 0.
+pub struct ControllerHost {
+    pub(super) state: MetadataState,
+    pub(super) builder: SnapshotBuilder,
+    /// Present while this node is the active controller.
+    controller: Option<Controller>,
+    pub(super) own: Broker,
+    /// The initial users, created if this node is the one that assigns the cluster id.
+    pub(super) first_users: Vec<PasswordChange>,
+    changes: Vec<Change>,
+    /// Snapshots still to be published, in order.
+    unpublished: VecDeque<Unpublished>,
+    /// The last entry in the most recently published snapshot.
+    published: RaftIndex,
+    /// The WAL write that holds the latest commit index of Raft group 0.
+    commit_turn: TurnNumber,
+    /// Each client's remaining quota for creations and deletions. A new active controller starts with full
+    /// buckets.
+    mutations: Buckets,
+    plans: BTreeMap<u64, PendingPlan>,
+    /// Plans whose commands are not proposed yet, in order.
+    unproposed: VecDeque<u64>,
+    refusals: Refusals,
+    producer_ids: ProducerIds,
+    id_waiters: VecDeque<(Call, u64)>,
+    random: SmallRng,
+    bytes_since_image: u64,
+    /// Whether a new metadata image should be written. Set when a change is rejected because of the estimated
+    /// metadata size, since a new image may lower the estimate.
+    wants_image: bool,
+    request_times: limits::RequestTimes,
+    /// The last entry in `state`. Entries applied during startup are not applied again.
+    pub(super) applied: RaftIndex,
+    elections: Elections,
+    pub(super) forwards: Forwards,
+    pub(super) registration: Registration,
+    pub(super) leaders: KnownLeaders,
+    /// The latest freshness check with the members of the metadata quorum.
+    survey: Option<Survey>,
+    /// The result of the freshness checks, shared with all shards.
+    pub(super) recency: Arc<Recency>,
+    /// Present until this node has a replica of the metadata Raft group.
+    pub(super) bootstrap: Option<Bootstrap>,
+    /// The node that reported that this node was removed from the cluster. Never reset, because the report is
+    /// based on committed metadata.
+    pub(super) expelled_by: Option<NodeId>,
+    /// A human-readable reason that this node is not yet, or no longer, a member of a cluster.
+    pub(super) obstacle: Option<String>,
+    /// When `obstacle` was last logged.
+    pub(super) complained_at_ms: Option<u64>,
+    /// The time at which [`super::Timer::Controller`] fires.
+    pub(super) tasks_at_ms: Option<u64>,
+}
+
+impl ControllerHost {
+    /// Creates the controller host from the metadata state as of the last applied entry of Raft group 0.
+    #[must_use]
+    pub fn new(
+        state: MetadataState,
+        applied: RaftIndex,
+        builder: SnapshotBuilder,
+        own: Broker,
+        random: SmallRng,
+    ) -> Self {
+        Self {
+            state,
+            builder,
+            controller: None,
+            changes: Vec::new(),
+            unpublished: VecDeque::new(),
+            published: applied,
+            commit_turn: TurnNumber::default(),
+            mutations: Buckets::default(),
+            plans: BTreeMap::new(),
+            unproposed: VecDeque::new(),
+            refusals: Refusals::default(),
+            producer_ids: ProducerIds::default(),
+            id_waiters: VecDeque::new(),
+            random,
+            bytes_since_image: 0,
+            wants_image: false,
+            request_times: limits::RequestTimes::default(),
+            applied,
+            elections: Elections::default(),
+            forwards: Forwards::new(own.incarnation),
+            registration: Registration::default(),
+            leaders: KnownLeaders::default(),
+            survey: None,
+            recency: Arc::default(),
+            bootstrap: None,
+            expelled_by: None,
+            obstacle: None,
+            complained_at_ms: None,
+            tasks_at_ms: None,
+            own,
+            first_users: Vec::new(),
+        }
+    }
+
+    /// Sets the initial users, which are created if this node assigns the cluster id.
+    pub fn greet_first(&mut self, users: Vec<PasswordChange>) {
+        self.first_users = users;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn state(&self) -> &MetadataState {
+        &self.state
+    }
+
+    /// Returns whether this node is the active controller.
+    pub(super) fn leads(&self) -> bool {
+        self.controller.is_some()
+    }
+
+    /// Records how many bytes of the metadata log were in files at startup.
+    pub(crate) fn found_in_files(&mut self, bytes: u64) {
+        self.bytes_since_image = bytes;
+    }
+
+    /// Returns the WAL write that must be durable before all applied changes are published. Returns `None` if
+    /// the latest changes are not in a snapshot yet.
+    fn published_with(&self) -> Option<TurnNumber> {
+        let newest = self.unpublished.back().map_or(TurnNumber::default(), |newest| newest.turn);
+        self.changes.is_empty().then_some(newest)
+    }
+
+    /// The last entry whose changes every shard of this node can read.
+    pub(crate) fn readable(&self) -> RaftIndex {
+        let is_published = self.unpublished.is_empty() && self.changes.is_empty();
+        if is_published { self.applied } else { self.published }
+    }
+
+    /// Returns whether the state includes entries after `index`.
+    pub(crate) fn is_ahead_of(&self, index: RaftIndex) -> bool {
+        self.applied > index
+    }
+
+    /// Returns whether `node` is not yet a voter in the metadata quorum, or the member that it replaces is
+    /// still in the quorum.
+    pub(crate) fn is_joining(&self, node: NodeId) -> bool {
+        self.state.metadata_replicas().adding.iter().any(|member| member.node == node)
+    }
+
+    /// Returns whether this node's registration is up to date.
+    pub(super) fn is_registered(&self, node: NodeId) -> bool {
+        self.state.brokers().get(&node) == Some(&self.own)
+    }
+
+    /// Rate-limits log messages about why this node cannot join its cluster. If this returns true, the caller
+    /// must log.
+    pub(super) fn may_complain(&mut self, now_ms: u64) -> bool {
+        let rested = self.complained_at_ms.is_none_or(|at_ms| at_ms + COMPLAIN_EVERY_MS <= now_ms);
+        if rested {
+            self.complained_at_ms = Some(now_ms);
+        }
+        rested
+    }
+
+    /// Returns whether the cluster has, or is about to have, other nodes.
+    pub(super) fn has_others(&self) -> bool {
+        self.state.brokers().len() > 1
+            || self.state.metadata_replicas().replicas.len() > 1
+            || self.bootstrap.is_some()
+    }
+}
+
+fn random_uuid(random: &mut SmallRng) -> Uuid {
+    let mut bytes = [0; 16];
+    random.fill_bytes(&mut bytes);
+    uuid::Builder::from_random_bytes(bytes).into_uuid()
+}

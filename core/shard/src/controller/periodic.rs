@@ -1,0 +1,146 @@
+//! Background tasks of shard 0: this node's cluster membership, retries of pending requests and, on the
+//! active controller, membership changes of the metadata quorum.
+
+use chronik_core_config::topic::is_compacting;
+use chronik_net_codec::peer_protocol::{GROUPS_FROM, VERSION_MAX};
+use chronik_raft::leadership::Leadership;
+use chronik_raft::membership::{Members, Step, next_step};
+use chronik_wal::types::{PeerId, RaftGroupId};
+
+use super::ControllerHost;
+use super::ControllerReply;
+use super::proposals::PlanAsker;
+use super::state::propose_metadata_image;
+use crate::Timer;
+use crate::context::ShardContext;
+
+/// Interval of these tasks in a cluster with more than one node.
+const RUN_EVERY_MS: u64 = 200;
+
+impl ControllerHost {
+    /// Schedules [`ControllerHost::run_periodic_tasks`] to run in `ms` milliseconds, unless it is already
+    /// scheduled to run earlier.
+    pub(crate) fn run_tasks_within(&mut self, context: &mut ShardContext, ms: u64) {
+        let at_ms = context.now.mono_ms + ms;
+        if self.tasks_at_ms.is_some_and(|set_ms| set_ms <= at_ms) {
+            return;
+        }
+        if let Some(later_ms) = self.tasks_at_ms.replace(at_ms) {
+            context.timers.remove(&(later_ms, Timer::Controller));
+        }
+        context.set_timer(at_ms, Timer::Controller);
+    }
+
+    /// Runs the background tasks. `is_image_under_way` means that a metadata image is about to replace the
+    /// metadata log.
+    pub(crate) fn run_periodic_tasks(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+        if let Some(at_ms) = self.tasks_at_ms.take() {
+            context.timers.remove(&(at_ms, Timer::Controller));
+        }
+        // ORDER: check metadata freshness before changing the membership. A single node may assume that its
+        // metadata is complete only while it is the only member (`recency.rs`).
+        let may_lag = self.stay_recent(context);
+        self.bootstrap(context);
+        self.register(context);
+        self.proceed_all(context);
+        self.tell_again(context);
+        self.change_metadata_members(context, is_image_under_way);
+        self.grow_internal_topics(context);
+        self.allow_features(context);
+        let waits = may_lag
+            || !self.forwards.is_empty()
+            || !self.id_waiters.is_empty()
+            || !self.is_registered(context.node);
+        if self.has_others() || waits {
+            self.run_tasks_within(context, RUN_EVERY_MS);
+        }
+    }
+
+    /// Adds replicas to internal topics when more brokers are available.
+    fn grow_internal_topics(&mut self, context: &mut ShardContext) {
+        let Some(controller) = &mut self.controller else { return };
+        if !self.unproposed.is_empty() {
+            return;
+        }
+        let plan = controller.plan_growth(self.builder.current()).map(|()| ControllerReply::Done);
+        if !plan.commands.is_empty() {
+            self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
+        }
+    }
+
+    /// Enables features that an older chronik could not read, once every broker is known to run a newer
+    /// version.
+    fn allow_features(&mut self, context: &mut ShardContext) {
+        let Some(controller) = &mut self.controller else { return };
+        let (up, older) = (&context.nodes_up, &context.older_nodes);
+        let brokers = controller.planned().brokers();
+        if brokers.is_empty() || !self.unproposed.is_empty() {
+            return;
+        }
+        let are_all_up = brokers.keys().all(|node| *node == context.node || up.contains(node));
+        let oldest =
+            brokers.keys().filter_map(|node| older.get(node)).min().map_or(VERSION_MAX, |version| *version);
+        let policy = self.builder.current().layers.effective("log.cleanup.policy").unwrap_or_default();
+        let mut plan = controller.plan_fewer_features(oldest);
+        if are_all_up && plan.commands.is_empty() && oldest >= GROUPS_FROM {
+            plan = controller.plan_features(oldest, is_compacting(&policy));
+        }
+        if !plan.commands.is_empty() {
+            self.carry_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
+        }
+    }
+
+    /// Moves the membership of the metadata quorum towards its target, one change at a time.
+    fn change_metadata_members(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+        let group = RaftGroupId::METADATA;
+        let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
+        let placed = self.state.metadata_replicas();
+        let is_complete = placed.is_complete();
+        let target: Vec<PeerId> = placed.target().iter().map(|member| member.peer).collect();
+        let (Some(configuration), Some(state)) =
+            (context.driver.configuration(group), context.driver.state(group))
+        else {
+            return;
+        };
+        if target.is_empty() {
+            return;
+        }
+        let members = Members {
+            own: state.peer,
+            replaced: &placed.replaced(),
+            is_caught_up: |peer| context.driver.is_caught_up(group, peer),
+            may_be_filled: |_| true,
+        };
+        match next_step(configuration, &target, &members) {
+            Step::Wait => {}
+            Step::Reached if is_complete => {}
+            // A membership change is still in progress. It may have been proposed for an earlier target, and
+            // may move the membership away from the current one.
+            Step::Reached if context.driver.is_changing_members(group) => {}
+            Step::Reached => {
+                let Some(controller) = &mut self.controller else { return };
+                let placed = self.state.metadata_replicas();
+                let plan =
+                    controller.plan_completed_metadata_placement(placed).map(|()| ControllerReply::Done);
+                self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
+            }
+            Step::Change(change) => {
+                // A joining node starts with only the member list, which differs from the founding nodes'
+                // initial state. It must therefore receive the metadata as an image, never by replaying the
+                // log from its first entry.
+                if context.driver.log_start(group).unwrap_or_default().index.0 == 0 {
+                    if !is_image_under_way {
+                        propose_metadata_image(context);
+                    }
+                    return;
+                }
+                match context.driver.change_member(group, change) {
+                    Ok(_) => tracing::info!(?change, "changing the members of the metadata quorum"),
+                    Err(error) => {
+                        tracing::debug!(%error, "the members of the metadata quorum cannot be changed now")
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Assigns producer ids one by one from this node's block. The active controller allocates new blocks through
+//! the metadata log.
+
+use chronik_core_metadata::producer_ids::Take;
+use chronik_net_codec::ErrorCode;
+
+use super::ControllerHost;
+use super::ControllerRequest;
+use crate::context::ShardContext;
+use crate::controller::forward::Asker;
+use crate::message::{Call, Reply};
+
+/// Maximum number of producer id requests that may wait for the next block.
+const ID_WAITERS_MAX: usize = 10_000;
+
+/// Maximum time that a request waits for a block. Clients retry afterwards.
+const ID_WAIT_MS: u64 = 5_000;
+
+impl ControllerHost {
+    pub(crate) fn producer_id(&mut self, context: &mut ShardContext, call: Call) {
+        let deadline_ms = context.now.mono_ms + ID_WAIT_MS;
+        if self.id_waiters.len() >= ID_WAITERS_MAX {
+            return context.reply(call, Reply::ProducerId(Err(ErrorCode::CoordinatorLoadInProgress)));
+        }
+        self.id_waiters.push_back((call, deadline_ms));
+        self.serve_producer_ids(context);
+    }
+
+    pub(super) fn serve_producer_ids(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        while let Some((call, deadline_ms)) = self.id_waiters.front().copied() {
+            match self.producer_ids.take(self.is_registered(context.node)) {
+                Take::Id(id) => {
+                    self.id_waiters.pop_front();
+                    context.reply(call, Reply::ProducerId(Ok(id)));
+                }
+                Take::Wait if deadline_ms <= now_ms => {
+                    self.id_waiters.pop_front();
+                    context.reply(call, Reply::ProducerId(Err(ErrorCode::CoordinatorNotAvailable)));
+                }
+                Take::Wait => return,
+                Take::RequestBlock => {
+                    let request = ControllerRequest::ProducerIds(context.node);
+                    self.submit(context, Asker::ProducerIds, request, ID_WAIT_MS as u32);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Called when the request for a block has finished. If it was granted, the block has already arrived
+    /// through the metadata log.
+    pub(crate) fn producer_ids_asked(&mut self, context: &mut ShardContext) {
+        self.producer_ids.block_failed();
+        self.serve_producer_ids(context);
+    }
+}

@@ -1,0 +1,329 @@
+//! Commits plans through the metadata log. Plans are proposed in order, each as one batch, and answered once.
+//!
+//! While the WAL is full or a leadership transfer is in progress, plans wait in creation order, because each
+//! depends on the earlier ones. When this node loses leadership, it drops the unapplied plans, and their
+//! requests are retried with the next leader.
+
+use chronik_core_metadata::command::{self, Command};
+use chronik_core_metadata::controller::{Plan, is_ready};
+use chronik_core_metadata::forward::{Answer, encode_answer};
+use chronik_raft::driver::Proposal;
+use chronik_raft::error::ProposeError;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::batch;
+use chronik_wal::entry::EntryKind;
+use chronik_wal::records::BatchBuilder;
+use chronik_wal::types::{NodeId, RaftGroupId, TurnNumber};
+use kafka_protocol::ResponseError;
+use uuid::Uuid;
+
+use super::ControllerHost;
+use super::ControllerReply;
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::metrics::limits::Limit;
+use crate::partition::{Waiter, Waiting};
+
+/// Maximum number of pending plans. Further requests are answered as if this node were not the active
+/// controller, and are retried.
+pub(super) const PLANS_MAX: usize = 10_000;
+
+/// Maximum time that a response waits for newly created partitions to elect leaders. Kafka does not wait. The
+/// wait saves a retry for a client that writes to a new topic immediately. It must be limited, because a
+/// topic whose replicas are down has no leader until they return.
+const LEADERS_WAIT_MS: u64 = 1_000;
+
+/// Retry delay for plans that could not be proposed.
+const RETRY_MS: u64 = 20;
+
+/// The recipient of a plan's reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PlanAsker {
+    /// No recipient: the controller created the plan itself.
+    Controller,
+    /// A request that came in on this node, by its sequence number.
+    Own(u64),
+    /// A request from another node, with that node's id for it.
+    Node { node: NodeId, ask: u64 },
+}
+
+/// A plan that has not been answered or applied yet.
+pub(super) struct PendingPlan {
+    pub(super) asker: PlanAsker,
+    /// The commands, until they are proposed.
+    commands: Vec<Command>,
+    /// The size of the commands in the metadata log.
+    pub(super) bytes: u64,
+    /// Whether the plan never had any commands.
+    changes_nothing: bool,
+    reply: ControllerReply,
+    /// Topics that may have no leaders yet.
+    awaited: Vec<Uuid>,
+    /// Whether the plan is published and waits only for partition leaders.
+    awaits_leaders: bool,
+    pub(super) applied: bool,
+    /// For a plan without commands: the latest earlier plan that was still unapplied. The reply depends on
+    /// that plan, which may still be lost.
+    rests_on: Option<u64>,
+    /// Whether the reply was computed without recent quorum contact, so that a newer leader may have
+    /// different state.
+    is_unsure: bool,
+    /// The WAL write that must be durable before the snapshot with this plan's changes is published. `None`
+    /// until there is such a snapshot.
+    pub(super) published_with: Option<TurnNumber>,
+    deadline_ms: u64,
+}
+
+impl PendingPlan {
+    /// Returns whether the reply depends on state that may be lost or outdated.
+    fn may_be_wrong(&self) -> bool {
+        self.is_unsure || self.rests_on.is_some()
+    }
+
+    /// Returns whether another node waits for the reply.
+    pub(super) fn is_for_node(&self) -> bool {
+        matches!(self.asker, PlanAsker::Node { .. })
+    }
+}
+
+impl ControllerHost {
+    /// Proposes a plan's commands, or answers at once when there are none.
+    pub(super) fn carry_plan(
+        &mut self,
+        context: &mut ShardContext,
+        asker: PlanAsker,
+        plan: Plan<ControllerReply>,
+        timeout_ms: u32,
+    ) {
+        let number = context.number();
+        let deadline_ms = context.now.mono_ms + u64::from(timeout_ms);
+        let applied = plan.commands.is_empty();
+        // DescribeQuorum needs no quorum contact. Its response names the leader that produced it, so a
+        // response from a former leader is not misleading.
+        let asks_who_leads = matches!(plan.response, ControllerReply::DescribeQuorum(_));
+        let is_unsure = applied && !asks_who_leads && context.lacks_contact(RaftGroupId::METADATA);
+        if is_unsure {
+            context.driver.ask_quorum(RaftGroupId::METADATA);
+        }
+        // The reply may depend on changes that are applied but not yet published, for example if an earlier
+        // leader already executed the same request.
+        let published = self.published_with();
+        let rests_on = self.plans.iter().rev().find(|(_, before)| !before.applied).map(|(before, _)| *before);
+        let pending = PendingPlan {
+            asker,
+            bytes: super::limits::encoded_bytes(&plan.commands),
+            commands: plan.commands,
+            changes_nothing: applied,
+            reply: plan.response,
+            awaited: plan.awaited,
+            awaits_leaders: false,
+            applied,
+            rests_on: rests_on.filter(|_| applied),
+            is_unsure,
+            published_with: published.filter(|_| applied),
+            deadline_ms,
+        };
+        self.plans.insert(number, pending);
+        if !applied {
+            self.unproposed.push_back(number);
+        }
+        context.set_timer(deadline_ms, Timer::Plan(number));
+        self.propose_plans(context);
+        self.finish_plan(context, number);
+    }
+
+    /// Returns whether the limit of pending plans is reached.
+    pub(crate) fn has_too_many_plans(&self) -> bool {
+        self.plans.len() >= PLANS_MAX
+    }
+
+    /// Proposes the waiting plans in order, while there is capacity.
+    pub(super) fn propose_plans(&mut self, context: &mut ShardContext) {
+        while let Some(number) = self.unproposed.front().copied() {
+            let Some(plan) = self.plans.get_mut(&number) else {
+                self.unproposed.pop_front();
+                continue;
+            };
+            let commands = std::mem::take(&mut plan.commands);
+            let proposed = self.propose_commands(context, &commands, Waiting::Metadata { plan: number });
+            if proposed {
+                self.unproposed.pop_front();
+                continue;
+            }
+            if let Some(plan) = self.plans.get_mut(&number) {
+                plan.commands = commands;
+            }
+            return self.run_tasks_within(context, RETRY_MS);
+        }
+    }
+
+    /// Proposes commands as one batch. Returns false if that is not possible now.
+    fn propose_commands(&mut self, context: &mut ShardContext, commands: &[Command], who: Waiting) -> bool {
+        let group = RaftGroupId::METADATA;
+        let Some(Leadership::Leader { term }) = context.driver.leadership(group) else { return false };
+        let mut builder = BatchBuilder::new();
+        for value in command::encode(commands) {
+            builder.push(context.now.wall_ms, None, Some(&value));
+        }
+        let mut data = match builder.build() {
+            Ok(data) => data,
+            Err(error) => {
+                context.fail(format!("cannot build a batch from metadata log commands: {error}"));
+                return false;
+            }
+        };
+        if !context.has_room_for_plan(data.len() as u64) {
+            return false;
+        }
+        let offset = context.driver.log_end_offset(group).unwrap_or_default();
+        batch::assign(&mut data, offset, term.leader_epoch());
+        let data = data.freeze();
+        let size = data.len() as u64;
+        match context.driver.propose(group, Proposal { kind: EntryKind::Batch, data }) {
+            Ok((index, term)) => {
+                context.memory.proposed_bytes += size;
+                context.wait_for(group, Waiter { index, term, who });
+                true
+            }
+            // Both conditions end within an election timeout. A transfer either succeeds, and the new leader
+            // takes over the requests, or is aborted.
+            Err(ProposeError::Full | ProposeError::Transferring) => false,
+            Err(error) => {
+                tracing::debug!(%error, "a metadata change cannot be proposed yet");
+                false
+            }
+        }
+    }
+
+    /// Called when a plan's entry is applied or is known to be lost.
+    pub(crate) fn plan_committed(&mut self, context: &mut ShardContext, number: u64, applied: bool) {
+        if !applied {
+            return self.plan_lost(context, number);
+        }
+        if let Some(controller) = &mut self.controller {
+            controller.committed(&self.state);
+        }
+        if let Some(plan) = self.plans.get_mut(&number) {
+            plan.applied = true;
+        }
+    }
+
+    /// Called when this node loses leadership. Drops the plans that were not proposed, and those whose reply
+    /// may be wrong.
+    pub(super) fn drop_unproposed(&mut self, context: &mut ShardContext) {
+        let resting = self.plans.iter().filter(|(_, plan)| plan.may_be_wrong()).map(|(number, _)| *number);
+        let resting: Vec<u64> = resting.collect();
+        resting.into_iter().for_each(|number| self.plan_lost(context, number));
+        for number in std::mem::take(&mut self.unproposed) {
+            self.plan_lost(context, number);
+        }
+    }
+
+    /// Drops a plan, so that its request is retried with the next leader.
+    fn plan_lost(&mut self, context: &mut ShardContext, number: u64) {
+        let Some(plan) = self.plans.remove(&number) else { return };
+        context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
+        match plan.asker {
+            PlanAsker::Controller => {}
+            PlanAsker::Own(sequence) => self.forward_again(context, sequence),
+            PlanAsker::Node { node, ask } => {
+                self.answer_node(context, node, ask, &Answer::NotController { leader: None });
+            }
+        }
+    }
+
+    /// Called when the metadata quorum has confirmed this node's leadership, which validates the replies
+    /// computed without quorum contact.
+    pub(crate) fn plans_are_sure(&mut self, context: &mut ShardContext) {
+        let mut sure = Vec::new();
+        for (number, plan) in self.plans.iter_mut().filter(|(_, plan)| plan.is_unsure) {
+            plan.is_unsure = false;
+            sure.push(*number);
+        }
+        sure.into_iter().for_each(|number| self.finish_plan(context, number));
+    }
+
+    /// Answers a plan if it is applied and published, and its partitions have leaders.
+    pub(super) fn finish_plan(&mut self, context: &mut ShardContext, number: u64) {
+        let durable = context.wal.durable_turn();
+        let Some(plan) = self.plans.get(&number) else { return };
+        if let Some(last) = plan.rests_on
+            && self.plans.range(..=last).any(|(_, before)| !before.applied)
+        {
+            return;
+        }
+        if plan.is_unsure {
+            return;
+        }
+        let published = self.published_with();
+        let Some(plan) = self.plans.get_mut(&number) else { return };
+        if plan.rests_on.take().is_some() {
+            // The plans that this one depends on are applied now.
+            plan.published_with = published;
+        }
+        if !plan.applied || plan.published_with.is_none_or(|turn| turn > durable) {
+            return;
+        }
+        // A known leader is never forgotten, so each topic is checked only until it is ready.
+        let snapshot = self.builder.current();
+        while plan.awaited.last().is_some_and(|topic| is_ready(snapshot, topic)) {
+            plan.awaited.pop();
+        }
+        if plan.awaited.is_empty() {
+            return self.end_plan(context, number);
+        }
+        let (before_ms, until_ms) = (plan.deadline_ms, context.now.mono_ms + LEADERS_WAIT_MS);
+        if !std::mem::replace(&mut plan.awaits_leaders, true) && until_ms < before_ms {
+            plan.deadline_ms = until_ms;
+            context.timers.remove(&(before_ms, Timer::Plan(number)));
+            context.set_timer(until_ms, Timer::Plan(number));
+        }
+    }
+
+    /// Sends the reply of a completed plan.
+    fn end_plan(&mut self, context: &mut ShardContext, number: u64) {
+        let Some(plan) = self.plans.remove(&number) else { return };
+        context.timers.remove(&(plan.deadline_ms, Timer::Plan(number)));
+        match plan.asker {
+            PlanAsker::Node { node, ask } if plan.changes_nothing => {
+                let body = encode_answer(&Answer::Done { index: self.applied, reply: plan.reply });
+                let evicted = self.refusals.note(node, ask, body.clone(), context.now.mono_ms);
+                context.limit_hit(Limit::AdminRequestIds, evicted);
+                self.send_answer(context, node, ask, body);
+            }
+            asker => self.answer_plan(context, asker, plan.reply),
+        }
+    }
+
+    pub(crate) fn plan_timed_out(&mut self, context: &mut ShardContext, number: u64) {
+        let Some(plan) = self.plans.get_mut(&number) else { return };
+        if plan.awaits_leaders {
+            return self.end_plan(context, number);
+        }
+        let asker = std::mem::replace(&mut plan.asker, PlanAsker::Controller);
+        let mut reply = match plan.may_be_wrong() {
+            true => ControllerReply::Refused(
+                ResponseError::RequestTimedOut,
+                "the metadata quorum did not respond in time".to_owned(),
+            ),
+            false => plan.reply.clone(),
+        };
+        // Keep a plan that is not applied yet, because later plans depend on it.
+        if plan.applied {
+            self.plans.remove(&number);
+        }
+        reply.fail(ResponseError::RequestTimedOut);
+        self.answer_plan(context, asker, reply);
+    }
+
+    fn answer_plan(&mut self, context: &mut ShardContext, asker: PlanAsker, reply: ControllerReply) {
+        let index = self.applied;
+        match asker {
+            PlanAsker::Controller => {}
+            PlanAsker::Own(sequence) => self.forward_done(context, sequence, reply),
+            PlanAsker::Node { node, ask } => {
+                self.answer_node(context, node, ask, &Answer::Done { index, reply })
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 asks the
+//! members of the metadata quorum where their logs end (a "survey"). From the responses, it tells all shards
+//! until when they may rely on the published metadata (`metadata/recency.rs`).
+//!
+//! Shard 0 only, and only if authorization is enabled. Invariant: only published metadata is confirmed as
+//! fresh.
+
+use std::sync::Arc;
+
+use chronik_core_metadata::forward::{Answer, Ask, encode_ask};
+use chronik_core_metadata::recency::{Recency, Survey};
+use chronik_net_codec::peer_protocol::SECURITY_FROM;
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
+
+use super::ControllerHost;
+use crate::context::ShardContext;
+use crate::message::{PeerMessage, PeerOut};
+
+impl ControllerHost {
+    /// Sets the shared freshness state, which records how long clients may be authorized with this node's
+    /// metadata.
+    pub fn keep(&mut self, recency: Arc<Recency>) {
+        self.recency = recency;
+    }
+
+    /// Queries the quorum when due, and confirms freshness if possible. Returns true if it must be called
+    /// again soon, even on a single node.
+    pub(super) fn stay_recent(&mut self, context: &mut ShardContext) -> bool {
+        let recency = Arc::clone(&self.recency);
+        if !recency.is_needed() {
+            return false;
+        }
+        let group = RaftGroupId::METADATA;
+        let Some(own) = context.driver.state(group).map(|state| state.peer) else { return true };
+        // ORDER: a new member is added to the replica assignment before it joins the Raft group. While this
+        // node is the only member, nothing can be committed without it, so its metadata is complete.
+        let is_alone = self.state.metadata_replicas().replicas.len() <= 1
+            && context.driver.is_quorum(group, |peer| peer == own);
+        if is_alone {
+            let knows_all = self.leads() && self.readable() == self.applied && context.out.publish.is_none();
+            if knows_all {
+                recency.confirm_for_good();
+            }
+            return !knows_all;
+        }
+        if recency.is_for_good() {
+            recency.confirm(context.now.mono_ms);
+        }
+        self.judge_survey(context);
+        self.ask_for_log_ends(context, own);
+        true
+    }
+
+    fn ask_for_log_ends(&mut self, context: &mut ShardContext, own: PeerId) {
+        let now_ms = context.now.mono_ms;
+        if self.survey.as_ref().is_none_or(|survey| survey.is_over(now_ms)) {
+            let Some(end) = context.driver.last_index(RaftGroupId::METADATA) else { return };
+            self.survey = Some(Survey::new(self.forwards.new_question(), now_ms, own, end));
+        }
+        let Some(survey) = &mut self.survey else { return };
+        if !self.recency.holds(now_ms) {
+            survey.repeat(now_ms);
+        }
+        let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
+        for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
+            // A node that runs an older chronik does not support this request.
+            if !context.is_older_than(node, SECURITY_FROM) && survey.is_to_ask(node) {
+                let message = PeerMessage::Ask { id: survey.number(), body: encode_ask(&Ask::LogEnd) };
+                context.out.peer.push(PeerOut { node, message });
+            }
+        }
+    }
+
+    /// Confirms freshness if, in the latest survey, a quorum of the members had no entries beyond those
+    /// published on this node.
+    fn judge_survey(&mut self, context: &ShardContext) {
+        let group = RaftGroupId::METADATA;
+        let (readable, Some(survey)) = (self.readable(), &self.survey) else { return };
+        let configured = context.driver.state(group).map(|state| state.configuration_index);
+        // A snapshot published in this step reaches the shards only at the end of the step, so it does not
+        // count yet. The entry that set the current Raft configuration must be published too. Otherwise a
+        // majority of the new members could respond, and still lack committed entries that this node has not
+        // published.
+        let is_settled = context.out.publish.is_none() && configured.is_some_and(|index| index <= readable);
+        if is_settled && context.driver.is_quorum(group, |peer| survey.ended_by(peer, readable)) {
+            self.recency.confirm(survey.asked_ms());
+        }
+    }
+
+    /// Responds to another node's request for the end of this node's metadata log.
+    pub(super) fn tell_log_end(&mut self, context: &mut ShardContext, from: NodeId, ask: u64) {
+        let group = RaftGroupId::METADATA;
+        let peer = context.driver.state(group).map(|state| state.peer);
+        // A node without a replica of the metadata log is not part of any quorum, so it does not respond.
+        if let Some((peer, end)) = peer.zip(context.driver.last_index(group)) {
+            self.answer_node(context, from, ask, &Answer::LogEnd { peer, end });
+        }
+    }
+
+    /// Handles another node's report of the end of its metadata log.
+    pub(super) fn log_end_told(&mut self, context: &ShardContext, number: u64, peer: PeerId, end: RaftIndex) {
+        if let Some(survey) = &mut self.survey {
+            survey.told(number, peer, end);
+            self.judge_survey(context);
+        }
+    }
+
+    /// Records that the peer connection to a node failed, so a request sent there may be lost.
+    pub(super) fn survey_lost(&mut self, node: NodeId) {
+        if let Some(survey) = &mut self.survey {
+            survey.lost(node);
+        }
+    }
+}

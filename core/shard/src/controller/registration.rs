@@ -1,0 +1,116 @@
+//! Registers this node as a broker: at each startup, and again whenever the registration differs from the
+//! node's state. Retries indefinitely.
+//!
+//! Shard 0 only. The node counts as registered only when its own metadata state contains the registration.
+
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::ControllerHost;
+use super::forward::Asker;
+use crate::context::ShardContext;
+use crate::controller::{ControllerReply, ControllerRequest};
+
+/// Timeout of one attempt.
+const TRY_MS: u32 = 3_000;
+/// Initial and maximum delay between attempts.
+const BACKOFF_MS: (u64, u64) = (100, 5_000);
+
+/// Time without an active controller after which the node logs a warning. A successful election takes less
+/// time than this.
+const LEADER_MS: u64 = 2_000;
+
+/// The state of this node's registration attempts.
+#[derive(Debug, Default)]
+pub struct Registration {
+    in_flight: bool,
+    next_at_ms: u64,
+    backoff_ms: u64,
+    /// The time since which there has been no active controller to register with.
+    leaderless_since_ms: Option<u64>,
+}
+
+impl ControllerHost {
+    /// Starts a registration if one is needed and none is in progress.
+    pub(crate) fn register(&mut self, context: &mut ShardContext) {
+        let (node, now_ms) = (context.node, context.now.mono_ms);
+        let has_group = context.driver.contains(RaftGroupId::METADATA);
+        let knows_leader = self.metadata_leader(context).is_some();
+        let says = match self.expelled_by {
+            Some(by) => Some(format!(" (reported by node {by})")),
+            None => self.state.is_departed(&self.own.directory).then(String::new),
+        };
+        if let Some(says) = says {
+            let why = format!(
+                "node {node} was removed from the cluster{says}: stop it, or start it on an empty data directory to let \
+                 it join again"
+            );
+            return self.complain(context, &why, true);
+        }
+        if self.is_registered(node) {
+            self.obstacle = None;
+            return;
+        }
+        if self.registration.in_flight || self.registration.next_at_ms > now_ms {
+            return;
+        }
+        let members = self.state.metadata_replicas();
+        let is_member = members.of_node(node).is_some_and(|own| own.directory == self.own.directory);
+        if has_group && !is_member && !members.replicas.is_empty() {
+            // This node was unregistered or replaced, so it must not register again automatically.
+            if self.state.brokers().len() > 1 && knows_leader {
+                let why = format!("node {node} was removed from the cluster: stop it");
+                self.complain(context, &why, true);
+            }
+            return;
+        }
+        if !self.leads() && !knows_leader {
+            return self.wait_for_leader(context);
+        }
+        self.registration.in_flight = true;
+        let request = ControllerRequest::Register(node, Box::new(self.own.clone()));
+        self.submit(context, Asker::Registration, request, TRY_MS);
+    }
+
+    /// Logs a rate-limited warning that clients are not accepted while there is no active controller.
+    /// `/health` reports this with its own message.
+    fn wait_for_leader(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        let since_ms = *self.registration.leaderless_since_ms.get_or_insert(now_ms);
+        if now_ms < since_ms + LEADER_MS || !self.may_complain(now_ms) {
+            return;
+        }
+        let is_away = |node: &&NodeId| **node != context.node && !context.nodes_up.contains(*node);
+        let away: Vec<String> =
+            self.state.brokers().keys().filter(is_away).map(ToString::to_string).collect();
+        let away = away.join(", ");
+        tracing::warn!(
+            cannot_be_reached = away,
+            "the metadata quorum has no leader; clients are accepted once a majority of its nodes can reach \
+             each other"
+        );
+    }
+
+    /// Handles another node's report that this node was removed from the cluster.
+    pub(crate) fn expelled(&mut self, context: &mut ShardContext, by: NodeId) {
+        self.expelled_by.get_or_insert(by);
+        self.register(context);
+    }
+
+    /// Handles the end of a registration attempt. Whether it succeeded is read from the metadata, not from
+    /// the reply.
+    pub(crate) fn registration_answered(&mut self, context: &mut ShardContext, reply: &ControllerReply) {
+        let now_ms = context.now.mono_ms;
+        let registration = &mut self.registration;
+        let (first, longest) = BACKOFF_MS;
+        registration.in_flight = false;
+        registration.backoff_ms = match reply {
+            ControllerReply::Done => first,
+            _ => (registration.backoff_ms * 2).clamp(first, longest),
+        };
+        registration.next_at_ms = now_ms + registration.backoff_ms;
+        if let ControllerReply::Refused(_, why) = reply {
+            let why = format!("this node is not registered: {why}");
+            self.complain(context, &why, true);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Turns a request to the active controller into a plan.
+
+use chronik_core_metadata::command::RequestId;
+use chronik_core_metadata::controller::mutations::MutationQuota;
+use chronik_core_metadata::controller::{Plan, PlanContext};
+use chronik_core_metadata::state::Broker;
+use chronik_wal::types::NodeId;
+use kafka_protocol::ResponseError;
+
+use super::proposals::PlanAsker;
+use super::{ControllerHost, ControllerReply, ControllerRequest, random_uuid};
+use crate::context::ShardContext;
+use crate::metrics::limits::Limit;
+
+/// A node counts as alive for this long after its last message. During that time, no node with the same id
+/// and another data directory can register.
+const ALIVE_MS: u64 = 6_000;
+
+impl ControllerHost {
+    /// Plans a request. This node must be the active controller.
+    pub(crate) fn plan_request(
+        &mut self,
+        context: &mut ShardContext,
+        asker: PlanAsker,
+        id: RequestId,
+        request: &ControllerRequest,
+        timeout_ms: u32,
+    ) {
+        if self.plans.values().any(|plan| plan.is_for_node() && plan.asker == asker) {
+            // This is a duplicate of a pending request.
+            return;
+        }
+        if let PlanAsker::Node { node, ask } = asker
+            && let Some(body) = self.refusals.find(node, ask, context.now.mono_ms)
+        {
+            return self.send_answer(context, node, ask, body);
+        }
+        if let ControllerRequest::DescribeQuorum(request) = request {
+            let response = ControllerReply::DescribeQuorum(self.describe_quorum(context, request));
+            return self.carry_plan(
+                context,
+                asker,
+                Plan { commands: Vec::new(), response, awaited: Vec::new() },
+                timeout_ms,
+            );
+        }
+        let now_ms = context.now.mono_ms;
+        let before = self.controller.clone();
+        let Some(mut plan) = self.plan(request, id, now_ms) else { return };
+        context.limit_hit(Limit::MutationQuotas, self.mutations.take_evicted());
+        if let Some(limit) = self.exceeded_limit(context, &plan.commands) {
+            context.limit_hit(limit, 1);
+            self.controller = before;
+            (plan.commands, plan.awaited) = (Vec::new(), Vec::new());
+            plan.response.fail(ResponseError::PolicyViolation);
+        }
+        self.carry_plan(context, asker, plan, timeout_ms);
+    }
+
+    fn plan(
+        &mut self,
+        request: &ControllerRequest,
+        id: RequestId,
+        now_ms: u64,
+    ) -> Option<Plan<ControllerReply>> {
+        if let ControllerRequest::Register(node, broker) = request
+            && let Some(refusal) = self.refuses_registration(*node, broker, now_ms)
+        {
+            return Some(Plan { commands: Vec::new(), response: refusal, awaited: Vec::new() });
+        }
+        let controller = self.controller.as_mut()?;
+        let snapshot = self.builder.current();
+        let random = &mut || random_uuid(&mut self.random);
+        let (mutator, request) = request.parts();
+        let quotas = &self.state.security().quotas;
+        let quota = mutator.and_then(|who| MutationQuota::find(quotas, &mut self.mutations, who, now_ms));
+        let mut context = PlanContext { snapshot, random, request: Some(id), quota };
+        Some(match request {
+            ControllerRequest::CreateTopics(request) => {
+                controller.plan_create_topics(request, &mut context).map(ControllerReply::CreateTopics)
+            }
+            ControllerRequest::DeleteTopics(request, version) => {
+                let plan = controller.plan_delete_topics(request, *version, &mut context);
+                plan.map(ControllerReply::DeleteTopics)
+            }
+            ControllerRequest::CreatePartitions(request) => controller
+                .plan_create_partitions(request, &mut context)
+                .map(ControllerReply::CreatePartitions),
+            ControllerRequest::AlterConfigs(request) => {
+                controller.plan_alter_configs(request, &context).map(ControllerReply::AlterConfigs)
+            }
+            ControllerRequest::IncrementalAlterConfigs(request) => controller
+                .plan_incremental_alter_configs(request, &context)
+                .map(ControllerReply::IncrementalAlterConfigs),
+            ControllerRequest::Reassign(request) => {
+                controller.plan_reassignments(request, &context).map(ControllerReply::Reassign)
+            }
+            ControllerRequest::UnregisterBroker(request) => {
+                controller.plan_unregistration(request, &context).map(ControllerReply::UnregisterBroker)
+            }
+            ControllerRequest::AddVoter(request) => {
+                controller.plan_voter(request, &context).map(ControllerReply::AddVoter)
+            }
+            ControllerRequest::RemoveVoter(request) => {
+                controller.plan_voter_removal(request, &context).map(ControllerReply::RemoveVoter)
+            }
+            ControllerRequest::UpdateFeatures(request, version) => controller
+                .plan_feature_updates(request, *version, &context)
+                .map(ControllerReply::UpdateFeatures),
+            ControllerRequest::CreateAcls(request) => {
+                controller.plan_create_acls(request, &context).map(ControllerReply::CreateAcls)
+            }
+            ControllerRequest::DeleteAcls(request) => {
+                controller.plan_delete_acls(request, &context).map(ControllerReply::DeleteAcls)
+            }
+            ControllerRequest::AlterPasswords(changes) => {
+                controller.plan_passwords(changes, &context).map(ControllerReply::AlterPasswords)
+            }
+            ControllerRequest::AlterQuotas(request) => {
+                controller.plan_quotas(request, &context).map(ControllerReply::AlterQuotas)
+            }
+            ControllerRequest::AlterToken(change) => {
+                controller.plan_token(change, &context).map(|outcome| match outcome {
+                    Ok(()) => ControllerReply::Done,
+                    Err(refusal) => ControllerReply::Refused(refusal.code, refusal.message),
+                })
+            }
+            ControllerRequest::UseGroups => controller.plan_use_of_groups().map(|()| ControllerReply::Done),
+            // DescribeQuorum is handled by the caller, and a `Limited` request never wraps another.
+            ControllerRequest::DescribeQuorum(_) | ControllerRequest::Limited(..) => return None,
+            ControllerRequest::AutoCreate(names) => {
+                let names: Vec<&str> = names.iter().map(String::as_str).collect();
+                controller.plan_auto_creation(&names, &mut context).map(ControllerReply::AutoCreate)
+            }
+            ControllerRequest::ProducerIds(node) => {
+                controller.plan_producer_ids(*node).map(|_| ControllerReply::Done)
+            }
+            ControllerRequest::Register(node, broker) => {
+                controller.plan_registration(*node, broker).map(|()| ControllerReply::Done)
+            }
+            ControllerRequest::CompletePlacement { topic, partition, reached } => controller
+                .plan_completed_placement(topic, *partition, reached)
+                .map(|()| ControllerReply::Done),
+            ControllerRequest::RenewReplica { topic, partition, replica } => {
+                controller.plan_renewal(topic, *partition, *replica).map(|()| ControllerReply::Done)
+            }
+        })
+    }
+
+    /// Returns the rejection if a node may not register. That is the case if the node was removed, or if a
+    /// live node has the same id and another data directory (core/docs/safety.md, rule 8).
+    fn refuses_registration(&self, node: NodeId, broker: &Broker, now_ms: u64) -> Option<ControllerReply> {
+        if self.state.is_departed(&broker.directory) {
+            let why =
+                format!("node {node} was removed from the cluster: start it on an empty data directory");
+            return Some(ControllerReply::Refused(ResponseError::BrokerIdNotRegistered, why));
+        }
+        let known = self.state.brokers().get(&node)?;
+        let other = known.directory != broker.directory;
+        let is_alive = node == self.builder.current().node
+            || self.leaders.heard_at_ms(node).is_some_and(|at_ms| at_ms + ALIVE_MS > now_ms);
+        (other && is_alive).then(|| {
+            let why = format!(
+                "node {node} is already running with another data directory: give one of the two nodes a \
+                 different node_id, or stop the one that is being replaced"
+            );
+            ControllerReply::Refused(ResponseError::DuplicateBrokerRegistration, why)
+        })
+    }
+}

@@ -1,0 +1,245 @@
+//! Applies the metadata log: updates the state, publishes snapshots and changes to all shards, and creates
+//! the images that allow the log to be truncated.
+
+use std::sync::Arc;
+
+use chronik_core_metadata::command;
+use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::controller::{Controller, Plan};
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_core_metadata::state::{Change, MetadataState, Topic, changes_between};
+use chronik_raft::leadership::Leadership;
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::entry::{EntryKind, LogEntry, LogSink};
+use chronik_wal::records::Records;
+use chronik_wal::types::{RaftGroupId, RaftIndex};
+
+use super::ControllerHost;
+use super::proposals::PlanAsker;
+use super::refusals::Refusals;
+use super::{ControllerReply, Unpublished, random_uuid};
+use crate::context::ShardContext;
+
+impl ControllerHost {
+    /// Applies a committed entry of Raft group 0.
+    pub(crate) fn apply_metadata(&mut self, context: &mut ShardContext, entry: &LogEntry) {
+        if entry.kind == EntryKind::Batch {
+            self.bytes_since_image += entry.data.len() as u64;
+        }
+        if entry.index <= self.applied {
+            return;
+        }
+        self.applied = entry.index;
+        if entry.kind != EntryKind::Batch {
+            return;
+        }
+        let mut members_changed = false;
+        for change in apply_batch(&mut self.state, &entry.data) {
+            self.builder.apply(&change, &self.state);
+            self.leaders.topics_changed(&change, &mut self.builder);
+            if let Change::ProducerIdsAllocated { node, first, count } = change
+                && node == context.node
+                // Blocks allocated before the current registration were used by an earlier process of this
+                // node.
+                && self.is_registered(node)
+            {
+                self.producer_ids.block_granted(first, count);
+            }
+            members_changed |= matches!(
+                change,
+                Change::BrokerRegistered(_)
+                    | Change::BrokerReturned(..)
+                    | Change::BrokerUnregistered(_)
+                    | Change::MetadataReplicasPlaced
+            );
+            self.note_evictions(context, &change);
+            if let Change::TopicCreated(topic) = &change {
+                self.warn_of_two_replicas(topic);
+            }
+            self.changes.push(change);
+        }
+        if members_changed {
+            self.name_metadata_members(context);
+            self.run_tasks_within(context, 0);
+        }
+    }
+
+    /// Warns about a replication factor of 2. Users carry this setting over from Kafka, where it tolerates
+    /// the loss of one broker. With Raft it does not, because a majority of two replicas is both.
+    fn warn_of_two_replicas(&self, topic: &Topic) {
+        let has_two = topic.partitions.first().is_some_and(|partition| partition.replicas.len() == 2);
+        if has_two && self.leads() && !topic.is_internal() {
+            tracing::warn!(
+                topic = &*topic.name,
+                "a topic with two replicas is unavailable while either of them is down; use a replication factor of 3"
+            );
+        }
+    }
+
+    /// Updates the mapping from the members of Raft group 0 to their nodes, which is needed to route the
+    /// group's messages.
+    pub(crate) fn name_metadata_members(&mut self, context: &mut ShardContext) {
+        let replicas = &self.state.metadata_replicas().replicas;
+        let members: Vec<Replica> =
+            replicas.iter().map(|member| Replica { node: member.node, peer: member.peer }).collect();
+        // In a single-node cluster, the list is empty until the node first registers. In a larger cluster,
+        // the founding members are listed from the start.
+        if !members.is_empty() {
+            context.members_placed(RaftGroupId::METADATA, members);
+        }
+    }
+
+    /// Encodes the current metadata state as the image for a new log start.
+    pub(crate) fn metadata_image(&mut self) -> Vec<u8> {
+        (self.bytes_since_image, self.wants_image) = (0, false);
+        chronik_core_metadata::image::encode(&self.state)
+    }
+
+    /// Handles a Raft snapshot that replaced the metadata log.
+    pub(crate) fn metadata_installed(&mut self, context: &mut ShardContext, index: RaftIndex, image: &[u8]) {
+        let Ok(state) = chronik_core_metadata::image::decode(image) else {
+            return context.fail("the metadata image that the leader sent cannot be read".to_owned());
+        };
+        self.builder.reset(&state);
+        let changes = changes_between(&self.state, &state);
+        for change in &changes {
+            self.leaders.topics_changed(change, &mut self.builder);
+        }
+        self.changes.extend(changes);
+        self.state = state;
+        self.applied = index;
+        self.commit_turn = context.wal.filling_turn();
+        self.name_metadata_members(context);
+        self.run_tasks_within(context, 0);
+    }
+
+    /// Called when this node stops being the active controller.
+    pub(crate) fn resign(&mut self, context: &mut ShardContext) {
+        self.controller = None;
+        self.refusals = Refusals::default();
+        self.drop_unproposed(context);
+        self.run_tasks_within(context, 0);
+    }
+
+    /// Called when this node becomes the active controller.
+    pub(crate) fn lead(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+        self.builder.controller_changed(context.node);
+        let mut controller = Controller::new(&self.state);
+        let Plan { commands, awaited, .. } =
+            controller.plan_cluster_id(&self.first_users, &mut || random_uuid(&mut self.random));
+        self.controller = Some(controller);
+        let plan = Plan { commands, response: ControllerReply::Done, awaited };
+        self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
+        self.run_periodic_tasks(context, is_image_under_way);
+    }
+
+    /// Writes the commit index of Raft group 0 to the WAL.
+    ///
+    /// ORDER: call this before anything acts on these entries. At startup, the metadata is built only from
+    /// entries that are known to be committed, and a Raft group that is not in the metadata is treated as
+    /// belonging to a deleted topic. Without the commit index, a new partition could therefore be deleted
+    /// with its acknowledged records. A sole voter needs no commit index, because its whole log is committed.
+    pub(crate) fn keep_metadata_commit(&mut self, context: &mut ShardContext, entries: &[LogEntry]) {
+        let group = RaftGroupId::METADATA;
+        let voters =
+            context.driver.configuration(group).map_or(0, |configuration| configuration.voters.len());
+        let Some(last) = entries.last() else { return };
+        if voters > 1 {
+            context.wal.put_commit(group, last.index, last);
+            self.commit_turn = context.wal.filling_turn();
+        }
+    }
+
+    /// Publishes metadata, sends the replies that are ready, and keeps the metadata log short. Called once
+    /// per step.
+    pub(crate) fn run(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+        if let Some(snapshot) = self.builder.publish() {
+            let changes = std::mem::take(&mut self.changes).into();
+            let turn = self.commit_turn;
+            let applied = self.applied;
+            self.unpublished.push_back(Unpublished { turn, snapshot, changes, applied });
+            let applied = self.plans.values_mut().filter(|plan| plan.applied);
+            applied.for_each(|plan| plan.published_with = plan.published_with.or(Some(turn)));
+        }
+        if self.publish_durable(context) {
+            let waiting: Vec<u64> = self.plans.keys().copied().collect();
+            waiting.into_iter().for_each(|number| self.finish_plan(context, number));
+            self.look_at_elections(context);
+            if !self.recency.holds(context.now.mono_ms) {
+                // The published changes may complete the freshness check.
+                self.run_tasks_within(context, 0);
+            }
+        }
+        self.forwards_applied(context);
+        self.propose_plans(context);
+        self.serve_producer_ids(context);
+        let is_image_due = self.wants_image || self.bytes_since_image >= context.limits.metadata_log_bytes;
+        if self.leads() && !is_image_under_way && is_image_due {
+            propose_metadata_image(context);
+        }
+    }
+
+    /// Publishes the snapshots whose commit index is durable. Returns false if there were none.
+    fn publish_durable(&mut self, context: &mut ShardContext) -> bool {
+        let durable = context.wal.durable_turn();
+        let mut published = false;
+        while self.unpublished.front().is_some_and(|next| next.turn <= durable)
+            && let Some(next) = self.unpublished.pop_front()
+        {
+            self.published = next.applied;
+            publish(context, next.snapshot, next.changes);
+            published = true;
+        }
+        published
+    }
+}
+
+/// Proposes that every member writes a metadata image and drops the log before it. No other image may be in
+/// progress.
+pub(super) fn propose_metadata_image(context: &mut ShardContext) {
+    let group = RaftGroupId::METADATA;
+    if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
+        return;
+    }
+    let Some(end) = context.driver.log_end_offset(group) else { return };
+    let Some(partition) = context.partitions.get_mut(&group) else { return };
+    if !std::mem::replace(&mut partition.trimming, true) {
+        context.propose_trim(group, end);
+    }
+}
+
+fn publish(context: &mut ShardContext, snapshot: Arc<Snapshot>, changes: Arc<[Change]>) {
+    // If the previous snapshot has not been taken from the outputs yet, replace it and merge the changes.
+    match &mut context.out.publish {
+        Some((newest, before)) => {
+            *newest = snapshot;
+            *before = before.iter().chain(changes.iter()).cloned().collect();
+        }
+        None => context.out.publish = Some((snapshot, changes)),
+    }
+}
+
+/// Applies the commands in a batch of the metadata log. A command that conflicts with the state is skipped,
+/// identically on every node.
+pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
+    let mut changes = Vec::new();
+    let records = match Records::open(data, &DecompressCaps::default()) {
+        Ok(records) => records,
+        Err(error) => panic!("a committed batch of the metadata log cannot be read: {error}"),
+    };
+    for record in &records {
+        let value = record.ok().and_then(|record| record.value);
+        let command = value.ok_or_else(|| "no value".to_owned());
+        match command.and_then(|value| command::decode(value).map_err(|error| error.to_string())) {
+            Ok(command) => match state.apply(&command) {
+                Ok(change) => changes.push(change),
+                Err(conflict) => {
+                    tracing::error!(%conflict, "a committed metadata command conflicts with the metadata and has no effect")
+                }
+            },
+            // Skipping a command that this version does not know would make this node's state diverge.
+            Err(error) => panic!("a record of the metadata log cannot be decoded: {error}"),
+        }
+    }
+    changes
+}

@@ -1,0 +1,140 @@
+//! Dispatches events to all kinds of coordinators of a shard. Each kind ignores the partitions of the others.
+
+use chronik_core_coordinator::share::ShareCoordinator;
+use chronik_core_coordinator::{GroupCoordinator, TransactionCoordinator};
+use chronik_wal::partition::FileDone;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+use uuid::Uuid;
+
+use super::{Coordinators, MetadataWait};
+use crate::context::ShardContext;
+
+/// The coordinators of a shard.
+#[derive(Default)]
+pub(crate) struct AllCoordinators {
+    /// The group coordinators.
+    pub(crate) groups: Coordinators<GroupCoordinator>,
+    /// The transaction coordinators.
+    pub(crate) transactions: Coordinators<TransactionCoordinator>,
+    /// The share coordinators, which store the state of share groups.
+    pub(crate) shares: Coordinators<ShareCoordinator>,
+}
+
+impl AllCoordinators {
+    #[cfg(test)]
+    pub(crate) fn waiting_count(&self) -> usize {
+        self.groups.waiting_count() + self.transactions.waiting_count() + self.shares.waiting_count()
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.groups.has_work() || self.transactions.has_work() || self.shares.has_work()
+    }
+
+    pub(crate) fn loading_count(&self) -> usize {
+        self.groups.loading_count() + self.transactions.loading_count() + self.shares.loading_count()
+    }
+
+    pub(crate) fn retry_appends(&mut self) {
+        self.groups.retry_appends();
+        self.transactions.retry_appends();
+        self.shares.retry_appends();
+    }
+
+    /// Runs the coordinators that have pending work. The caller must request newer metadata for each returned
+    /// wait.
+    pub(crate) fn run(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
+        let mut waits = self.groups.run_busy(context);
+        waits.extend(self.transactions.run_busy(context));
+        waits.extend(self.shares.run_busy(context));
+        waits
+    }
+
+    pub(crate) fn begin(&mut self, context: &ShardContext, group: RaftGroupId) {
+        self.groups.begin(context, group);
+        self.transactions.begin(context, group);
+        self.shares.begin(context, group);
+    }
+
+    pub(crate) fn end(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        self.groups.end(context, group);
+        self.transactions.end(context, group);
+        self.shares.end(context, group);
+    }
+
+    pub(crate) fn remove(&mut self, group: RaftGroupId) {
+        self.groups.remove(group);
+        self.transactions.remove(group);
+        self.shares.remove(group);
+    }
+
+    /// Calls [`Coordinators::end_those_done`] for every kind.
+    pub(crate) fn end_those_done(&mut self, context: &mut ShardContext) -> bool {
+        // Use `|` instead of `||`, so that every kind is called.
+        self.groups.end_those_done(context)
+            | self.transactions.end_those_done(context)
+            | self.shares.end_those_done(context)
+    }
+
+    pub(crate) fn timer_due(&mut self, context: &ShardContext, group: RaftGroupId) {
+        self.groups.timer_due(context, group);
+        self.transactions.timer_due(context, group);
+        self.shares.timer_due(context, group);
+    }
+
+    pub(crate) fn batch_decided(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        number: u64,
+        is_applied: bool,
+    ) {
+        self.groups.batch_decided(context, group, number, is_applied);
+        self.transactions.batch_decided(context, group, number, is_applied);
+        self.shares.batch_decided(context, group, number, is_applied);
+    }
+
+    pub(crate) fn log_read(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        from: KafkaOffset,
+        done: FileDone,
+    ) {
+        match self.groups.hosts(group) {
+            true => self.groups.log_read(context, group, from, done),
+            false if self.shares.hosts(group) => self.shares.log_read(context, group, from, done),
+            false => self.transactions.log_read(context, group, from, done),
+        }
+    }
+
+    pub(crate) fn metadata_known(&mut self, context: &mut ShardContext, wait: MetadataWait, is_known: bool) {
+        self.groups.metadata_known(context, wait, is_known);
+        self.transactions.metadata_known(context, wait, is_known);
+        self.shares.metadata_known(context, wait, is_known);
+    }
+
+    pub(crate) fn configure(&mut self, context: &ShardContext) {
+        self.groups.configure(&context.config);
+        self.transactions.configure(&context.config);
+    }
+
+    pub(crate) fn set_topics(&mut self, context: &ShardContext) {
+        self.groups.set_topics(context);
+        self.transactions.set_topics(context);
+        self.shares.set_topics(context);
+    }
+
+    pub(crate) fn topic_deleted(&mut self, context: &ShardContext, topic: &str, id: Uuid) {
+        self.groups.topic_deleted(context, topic, id);
+        self.transactions.topic_deleted(context, topic, id);
+        self.shares.topic_deleted(context, topic, id);
+    }
+
+    /// Restarts the metadata requests of coordinators that have waited too long.
+    pub(crate) fn wait_again(&mut self, context: &mut ShardContext) -> Vec<MetadataWait> {
+        let mut waits = self.groups.wait_again(context);
+        waits.extend(self.transactions.wait_again(context));
+        waits.extend(self.shares.wait_again(context));
+        waits
+    }
+}

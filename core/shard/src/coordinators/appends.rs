@@ -1,0 +1,258 @@
+//! Appends coordinators' records to their partitions, and keeps those partitions short.
+//!
+//! Appends are proposed in the order of their tokens, and reported to the coordinator when their entry is
+//! applied. They wait while there is no memory or WAL space, and while the live state (the coordinator's
+//! current state, as records) is about to be rewritten. To bound a partition's size, the live state is
+//! written at the end of the log, and the log start offset is moved to the first of those records.
+
+use bytes::Bytes;
+use chronik_core_coordinator::records::Record;
+use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::{AppendError, AppendToken};
+use chronik_raft::driver::Proposal;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::batch::{self, NO_SEQUENCE};
+use chronik_wal::entry::EntryKind;
+use chronik_wal::records::BatchBuilder;
+use chronik_wal::types::RaftGroupId;
+
+use super::{Coordinator, Coordinators, Host, Phase};
+use crate::context::ShardContext;
+use crate::metrics::limits::Limit;
+use crate::partition::{Waiter, Waiting};
+
+/// Maximum record bytes in one batch of the live state.
+const LIVE_BATCH_BYTES_MAX: usize = 512 << 10;
+/// Maximum record bytes in one batch of an append. The limit is high because an append is atomic only if it
+/// fits in one batch. It is enough for the target assignments of about 100,000 members.
+const APPEND_BATCH_BYTES_MAX: usize = 16 << 20;
+/// The placeholder waiter for rewrites of the live state, because no request waits for them.
+const NOT_AWAITED: Waiting = Waiting::Coordinator { token: 0 };
+
+/// An append that has not been proposed yet.
+pub(super) struct Wanted {
+    pub(super) token: AppendToken,
+    pub(super) records: Vec<Record>,
+    /// The producer, if the records are part of a transaction.
+    pub(super) producer: Option<ProducerEpoch>,
+}
+
+impl Wanted {
+    /// Returns whether any record is too large for a batch.
+    fn is_too_large(&self) -> bool {
+        self.records.iter().any(|record| record_bytes(record) > APPEND_BATCH_BYTES_MAX)
+    }
+}
+
+/// A coordinator's append in flight. It may span several batches, and completes when the last one does.
+pub(super) struct Append {
+    token: AppendToken,
+    batches: usize,
+    failed: Option<AppendError>,
+}
+
+impl<C: Coordinator> Host<C> {
+    pub(super) fn has_given_up(&self) -> bool {
+        matches!(self.phase, Phase::Active) && self.coordinator.has_given_up()
+    }
+
+    fn is_log_long(&self, at_least_bytes: u64) -> bool {
+        let active = matches!(self.phase, Phase::Active);
+        active && self.appended_bytes >= at_least_bytes.max(4 * self.live_bytes)
+    }
+}
+
+impl<C: Coordinator> Coordinators<C> {
+    /// Proposes the waiting appends, oldest first, while there is capacity. Coordinators must wait for
+    /// capacity too, because the WAL needs one spare segment in order to recycle the others
+    /// (core/docs/safety.md, rule 4).
+    pub(super) fn append_waiting(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let at_least_bytes = context.limits.coordinator_log_bytes;
+        loop {
+            let Some(host) = self.hosts.get_mut(&group) else { return };
+            // A rewrite of the live state is due, and it waits for the appends in flight. They complete
+            // within a WAL write or two. Appending resumes after the rewrite.
+            if host.has_given_up() || (host.is_log_long(at_least_bytes) && host.in_flight > 0) {
+                return;
+            }
+            let Some(next) = host.waiting.front() else { return };
+            let bytes: usize = next.records.iter().map(record_bytes).sum();
+            let mut must_wait =
+                || !has_room(context, bytes as u64) || context.takes_no_proposals(group, bytes);
+            if !next.is_too_large() && must_wait() {
+                self.without_room.insert(group);
+                return;
+            }
+            let Some(next) = host.waiting.pop_front() else { return };
+            self.append(context, group, &next);
+        }
+    }
+
+    /// Retries the appends that wait for capacity. Called once per step.
+    pub(crate) fn retry_appends(&mut self) {
+        self.busy.append(&mut self.without_room);
+    }
+
+    fn append(&mut self, context: &mut ShardContext, group: RaftGroupId, wanted: &Wanted) {
+        let Wanted { token, records, producer } = wanted;
+        let number = context.number();
+        let who = Waiting::Coordinator { token: number };
+        // A marker may have ended the transaction while this append waited for capacity.
+        let partition = context.partitions.get(&group);
+        let has_ended = producer.is_some_and(|producer| {
+            !partition.is_some_and(|partition| partition.producers.is_admitted(producer.id, producer.epoch))
+        });
+        let (batches, failed) = if has_ended {
+            (0, Some(AppendError::TransactionEnded))
+        } else if wanted.is_too_large() {
+            context.limit_hit(Limit::CoordinatorRecord, 1);
+            (0, Some(AppendError::TooLarge))
+        } else {
+            match self.propose_records(context, group, records, *producer, who) {
+                Ok(batches) => (batches, None),
+                Err(batches) => (batches, Some(AppendError::NotLeader)),
+            }
+        };
+        context.limit_hit(Limit::CoordinatorBatch, usize::from(batches > 1));
+        if let Some(host) = self.hosts.get_mut(&group) {
+            host.in_flight += 1;
+        }
+        self.appends.insert(number, Append { token: *token, batches, failed });
+        if batches == 0 {
+            self.append_done(context, group, number);
+        }
+    }
+
+    /// Proposes records as one or more batches.
+    ///
+    /// # Errors
+    /// Returns the number of batches proposed before one was rejected.
+    fn propose_records(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        records: &[Record],
+        producer: Option<ProducerEpoch>,
+        who: Waiting,
+    ) -> Result<usize, usize> {
+        let is_live_state = matches!(who, Waiting::Coordinator { token: 0 });
+        let bytes_max = if is_live_state { LIVE_BATCH_BYTES_MAX } else { APPEND_BATCH_BYTES_MAX };
+        let mut batches = 0;
+        let mut rest = records;
+        while !rest.is_empty() {
+            let Some(Leadership::Leader { term }) = context.driver.leadership(group) else {
+                return Err(batches);
+            };
+            let mut builder = BatchBuilder::new();
+            if let Some(producer) = producer {
+                builder = builder.producer(producer.id, producer.epoch, NO_SEQUENCE).transactional();
+            }
+            let mut bytes = 0;
+            let fits = rest.iter().take_while(|record| {
+                let first = bytes == 0;
+                bytes += record_bytes(record);
+                first || bytes <= bytes_max
+            });
+            let count = fits.count();
+            for record in &rest[..count] {
+                builder.push(record.timestamp_ms, Some(&record.key), record.value.as_deref());
+            }
+            rest = &rest[count..];
+            let Ok(mut data) = builder.build() else { return Err(batches) };
+            let offset = context.driver.log_end_offset(group).unwrap_or_default();
+            batch::assign(&mut data, offset, term.leader_epoch());
+            let info = batch::peek(&data);
+            let data = data.freeze();
+            let size = data.len() as u64;
+            let Ok((index, term)) = context.driver.propose(group, Proposal { kind: EntryKind::Batch, data })
+            else {
+                return Err(batches);
+            };
+            if let (Some(partition), Ok(info)) = (context.partitions.get_mut(&group), info) {
+                partition.producers.propose(&info, index, term);
+            }
+            context.wait_for(group, Waiter { index, term, who });
+            context.memory.proposed_bytes += size;
+            batches += 1;
+            if let Some(host) = self.hosts.get_mut(&group) {
+                host.appended_bytes += size;
+            }
+        }
+        Ok(batches)
+    }
+
+    /// Called when one batch of an append is applied or is known to be lost.
+    pub(crate) fn batch_decided(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        number: u64,
+        is_applied: bool,
+    ) {
+        let Some(append) = self.appends.get_mut(&number) else { return };
+        append.batches -= 1;
+        if !is_applied {
+            append.failed.get_or_insert(AppendError::NotLeader);
+        }
+        if append.batches == 0 {
+            self.append_done(context, group, number);
+        }
+    }
+
+    fn append_done(&mut self, context: &ShardContext, group: RaftGroupId, number: u64) {
+        let Some(append) = self.appends.remove(&number) else { return };
+        let Some(host) = self.hosts.get_mut(&group) else { return };
+        host.in_flight = host.in_flight.saturating_sub(1);
+        let result = append.failed.map_or(Ok(()), Err);
+        host.coordinator.appended(append.token, result, context.now);
+        self.busy.insert(group);
+    }
+
+    /// If the log has grown long, appends the live state and moves the log start offset to its first record.
+    ///
+    /// ORDER: runs only while no append is in flight, so that every record below the new log start is
+    /// reflected in the live state. The entry that moves the log start follows the live state in the log.
+    /// Once that entry is committed, the whole state is therefore committed too. No transaction marker may be
+    /// in flight either, because the rewritten records of its transaction would end up after the marker.
+    pub(super) fn shorten_log(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(host) = self.hosts.get_mut(&group) else { return };
+        if host.in_flight > 0 || !host.is_log_long(context.limits.coordinator_log_bytes) {
+            return;
+        }
+        if host.incomplete || host.coordinator.unreadable_count() > 0 {
+            // Unreadable records are not in the live state, and must not be lost.
+            return;
+        }
+        if context.partitions.get(&group).is_none_or(|partition| partition.producers.has_marker_in_flight()) {
+            return;
+        }
+        let live = host.coordinator.live_records();
+        let open = host.coordinator.open_records();
+        let all = live.iter().chain(open.iter().flat_map(|(_, records)| records));
+        let live_bytes = all.map(|record| record_bytes(record) as u64).sum();
+        if !has_room(context, live_bytes) {
+            self.without_room.insert(group);
+            return;
+        }
+        host.live_bytes = live_bytes;
+        host.appended_bytes = 0;
+        let start = context.driver.log_end_offset(group).unwrap_or_default();
+        let mut is_whole = self.propose_records(context, group, &live, None, NOT_AWAITED).is_ok();
+        for (producer, records) in open {
+            is_whole &= self.propose_records(context, group, &records, Some(producer), NOT_AWAITED).is_ok();
+        }
+        if is_whole {
+            context.propose_log_start(group, start, NOT_AWAITED);
+        }
+    }
+}
+
+/// Returns whether `bytes` may be proposed. Requests a larger WAL segment if they do not fit in a standard
+/// segment.
+fn has_room(context: &mut ShardContext, bytes: u64) -> bool {
+    context.has_room(bytes) || (context.wal.is_ready_for(bytes as usize) && context.has_room(bytes))
+}
+
+fn record_bytes(record: &Record) -> usize {
+    record.key.len() + record.value.as_ref().map_or(0, Bytes::len) + 16
+}

@@ -1,0 +1,200 @@
+//! Hosts the group coordinators: one for each partition of `__consumer_offsets`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_core_config::broker::BrokerConfig;
+use chronik_core_coordinator::modern::Renewal;
+use chronik_core_coordinator::records::{Record, RecordError};
+use chronik_core_coordinator::report::GroupReport;
+use chronik_core_coordinator::share::ShareMessage;
+use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_core_coordinator::{
+    Action, AppendError, AppendToken, CallId, GroupConfig, GroupCoordinator, GroupRequest, GroupResponse,
+};
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_net_codec::modern::ModernResponse;
+use chronik_wal::types::{RaftGroupId, Term};
+use kafka_protocol::ResponseError;
+use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
+use uuid::Uuid;
+
+use super::{Coordinator, Coordinators};
+use crate::Now;
+use crate::context::ShardContext;
+use crate::message::Reply;
+use crate::report::GroupPage;
+
+impl Coordinator for GroupCoordinator {
+    type Request = GroupRequest;
+    type Response = GroupResponse;
+
+    fn load(
+        &mut self,
+        producer: Option<ProducerEpoch>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), RecordError> {
+        self.load(producer, key, value)
+    }
+
+    fn activate(&mut self, _term: Term, now: Now) {
+        self.activate(now.mono_ms, now.wall_ms);
+    }
+
+    fn transaction_ended(&mut self, producer_id: i64, commits: bool) {
+        self.transaction_ended(producer_id, commits);
+    }
+
+    fn deactivate(&mut self) {
+        self.deactivate();
+    }
+
+    fn has_given_up(&self) -> bool {
+        !self.is_active()
+    }
+
+    fn handle(&mut self, call: CallId, request: GroupRequest, now: Now) {
+        self.handle(call, request, now.mono_ms, now.wall_ms);
+    }
+
+    fn appended(&mut self, token: AppendToken, result: Result<(), AppendError>, now: Now) {
+        self.appended(token, result, now.mono_ms, now.wall_ms);
+    }
+
+    fn tick(&mut self, now: Now) {
+        self.tick(now.mono_ms, now.wall_ms);
+    }
+
+    fn next_deadline_ms(&self) -> Option<u64> {
+        self.next_deadline_ms()
+    }
+
+    fn take_actions(&mut self) -> Vec<Action> {
+        self.take_actions()
+    }
+
+    fn live_records(&self) -> Vec<Record> {
+        self.live_records().collect()
+    }
+
+    fn open_records(&self) -> Vec<(ProducerEpoch, Vec<Record>)> {
+        self.open_records()
+    }
+
+    fn unreadable_count(&self) -> u64 {
+        self.unreadable_count()
+    }
+
+    fn set_topics(&mut self, snapshot: Arc<Snapshot>) {
+        self.set_topics(snapshot);
+    }
+
+    fn topic_deleted(&mut self, topic: &str, id: Uuid, now: Now) {
+        self.topic_deleted(topic, id, now.mono_ms, now.wall_ms);
+    }
+
+    fn has_unknown_topics(&self) -> bool {
+        self.has_strays()
+    }
+
+    fn names_unknown_topics(&self, request: &GroupRequest) -> bool {
+        self.names_unknown_topics(request)
+    }
+
+    fn refuse(request: &GroupRequest, error: ResponseError) -> GroupResponse {
+        request.refused(error)
+    }
+
+    fn reply(response: GroupResponse) -> Reply {
+        Reply::Group(Box::new(response))
+    }
+
+    fn reply_of_all(responses: Vec<GroupResponse>) -> Reply {
+        Reply::GroupAll(responses)
+    }
+}
+
+impl Coordinators<GroupCoordinator> {
+    /// Hosts the coordinator of a partition of `__consumer_offsets`. `start_seed` differs at each startup of
+    /// the node.
+    pub(crate) fn add_groups(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        partition: i32,
+        start_seed: u64,
+    ) {
+        let config = group_config(&context.config);
+        let seed = context.number() ^ (group.0 << 20) ^ start_seed;
+        let mut random = SmallRng::seed_from_u64(seed);
+        let ids = Box::new(move || (u128::from(random.next_u64()) << 64) | u128::from(random.next_u64()));
+        let coordinator = GroupCoordinator::new(config, partition, ids, context.snapshot.clone());
+        self.add(context, group, coordinator);
+    }
+
+    /// Calls [`GroupCoordinator::renew`] on the coordinator of this partition.
+    pub(crate) fn renew(
+        &mut self,
+        partition: RaftGroupId,
+        renewal: &Renewal<'_>,
+        now_ms: u64,
+    ) -> Option<ModernResponse> {
+        let host = self.hosts.get_mut(&partition).filter(|host| host.coordinator.is_active())?;
+        host.coordinator.renew(renewal, now_ms)
+    }
+
+    /// Delivers the response to a request that this partition's coordinator made about a share group's state.
+    pub(crate) fn share_answered(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        answer: &ShareMessage,
+    ) {
+        let Some(host) = self.hosts.get_mut(&group) else { return };
+        host.coordinator.share_answered(answer, context.now.mono_ms, context.now.wall_ms);
+        self.busy.insert(group);
+    }
+
+    /// Applies changed broker configs.
+    pub(crate) fn configure(&mut self, broker: &BrokerConfig) {
+        let config = group_config(broker);
+        self.hosts.values_mut().for_each(|host| host.coordinator.configure(config.clone()));
+    }
+
+    /// Returns a page of the groups of every active coordinator, not sorted across coordinators.
+    pub(crate) fn reports(&self, page: &GroupPage) -> Vec<GroupReport> {
+        let mut reports = Vec::new();
+        let mut offsets_room = page.offsets_max;
+        for host in self.hosts.values().filter(|host| host.coordinator.is_active()) {
+            let found = host.coordinator.reports(page.after.as_deref(), page.limit, offsets_room);
+            offsets_room -= found.iter().map(|group| group.offsets.len()).sum::<usize>();
+            reports.extend(found);
+        }
+        reports
+    }
+
+    /// Returns the number of groups in each state.
+    pub(crate) fn group_counts(&self) -> BTreeMap<&'static str, usize> {
+        let mut counts = BTreeMap::new();
+        for (state, count) in self.hosts.values().flat_map(|host| host.coordinator.group_counts()) {
+            *counts.entry(state).or_default() += count;
+        }
+        counts
+    }
+}
+
+/// The coordinators' settings, from the broker's configs.
+fn group_config(broker: &BrokerConfig) -> GroupConfig {
+    GroupConfig {
+        min_session_timeout_ms: broker.group_min_session_timeout_ms,
+        max_session_timeout_ms: broker.group_max_session_timeout_ms,
+        initial_rebalance_delay_ms: broker.group_initial_rebalance_delay_ms,
+        max_size: broker.group_max_size,
+        offset_metadata_max: broker.offset_metadata_max_bytes,
+        offsets_retention_ms: i64::from(broker.offsets_retention_minutes) * 60_000,
+        offsets_retention_check_interval_ms: broker.offsets_retention_check_interval_ms,
+        offsets_commit_timeout_ms: broker.offsets_commit_timeout_ms,
+    }
+}

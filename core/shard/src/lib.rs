@@ -1,0 +1,455 @@
+//! One shard: a set of partitions with their Raft groups and one WAL, as a pure state machine.
+//!
+//! `(event, now) → outputs`. A [`Shard`] reads no clock and uses no files or sockets: `crate::runtime` feeds
+//! it events and executes its [`Outputs`]. The simulator under `tests/` runs the same struct.
+//!
+//! # Components
+//! | component | responsibility |
+//! |---|---|
+//! | `clients/` | pending requests: produce, fetch, offsets |
+//! | `replication/` | Raft messages, membership, ISRs, leadership transfers |
+//! | `storage/` | partition files, retention, WAL recycling |
+//! | `coordinators/` | consumer groups and transactions on the partitions that this shard leads |
+//! | `shares/` | records acquired by share group members on the partitions that this shard leads |
+//! | `creation.rs` | creating new partitions, a few at a time |
+//! | `watermarks.rs` | shard 0 only: high watermark requests to leaders on other nodes, for group lag |
+//! | `controller/` | shard 0 only: the metadata quorum |
+//!
+//! 1. The fields of a component are private to its folder.
+//! 2. A component never calls another. It returns the work that others must do, or records what they need to
+//!    know in the shared [`context`](context::ShardContext).
+//! 3. Only [`Shard`] calls components: in this file for each event, in `turn.rs` in the fixed order of a
+//!    shard step, in `topics.rs` when partitions are created or deleted, and in `caching.rs` and `stop.rs`.
+//!
+//! `partition/` holds the state of one replica, between Raft and the partition's files. `open/` recovers a
+//! shard at startup. `message.rs` defines the messages between shards, and `report.rs` the reports for the
+//! admin endpoint.
+//!
+//! # Invariants
+//! A partition changes only on the shard that owns it. No batch is acknowledged before the WAL write that
+//! holds it is durable, except on topics with `write.caching` (rule 33). Every pending request has a
+//! deadline.
+
+mod caching;
+pub mod clients;
+mod context;
+pub mod controller;
+pub(crate) mod coordinators;
+pub(crate) mod creation;
+mod events;
+pub(crate) mod memory;
+pub mod message;
+pub mod metrics;
+pub mod open;
+pub mod partition;
+pub mod replication;
+pub mod report;
+pub mod shares;
+mod space;
+mod stop;
+pub(crate) mod storage;
+mod to_controller;
+pub mod topics;
+pub(crate) mod turn;
+mod watermarks;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chronik_net_codec::modern::ModernResponse;
+use chronik_raft::driver::Driver;
+use chronik_raft::eraftpb::Message;
+use chronik_wal::partition::FileCache;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use self::caching::Caching;
+use self::clients::{ClientRequests, MarkerAsker};
+use self::context::ShardContext;
+use self::controller::ControllerHost;
+use self::coordinators::{AllCoordinators, Asker, MetadataWait};
+use self::creation::PartitionCreation;
+pub use self::events::{Event, Job, JobDone, JobId, Now, Outputs, ShardLimits};
+pub(crate) use self::events::{JobOwner, Timer};
+use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
+pub use self::partition::Partition;
+use chronik_core_coordinator::GroupRequest;
+use chronik_core_coordinator::modern::Renewal;
+use chronik_core_coordinator::share::{Operation, ShareMessage};
+
+use self::replication::Replication;
+use self::shares::ShareLeaders;
+use self::storage::{Storage, files_deleted};
+use self::watermarks::WatermarkQueries;
+use crate::metrics::ShardMetrics;
+
+/// One shard of a node. See the module's documentation.
+pub struct Shard {
+    context: ShardContext,
+    clients: ClientRequests,
+    replication: Replication,
+    storage: Storage,
+    coordinators: AllCoordinators,
+    shares: ShareLeaders,
+    watermarks: WatermarkQueries,
+    creation: PartitionCreation,
+    caching: Caching,
+    /// The controller, which runs the metadata quorum. Shard 0 only.
+    controller: Option<ControllerHost>,
+    /// Seed for member ids. Different at each startup.
+    start_seed: u64,
+    /// Number of closing marks (WAL frames that record a clean shutdown) written during this shutdown.
+    closings: u32,
+}
+
+impl Shard {
+    /// Handles one event. Its effects are available from [`Shard::take_outputs`] after the next
+    /// [`Shard::turn`].
+    pub fn handle(&mut self, event: Event, now: Now) {
+        self.context.now = now;
+        // Tick before serving anything, so that a leader that was suspended steps down first
+        // (core/docs/safety.md, rule 22).
+        self.context.driver.tick(now.mono_ms);
+        match event {
+            Event::Request { call, request } => self.request(call, request),
+            Event::TurnDurable(turn) => {
+                self.context.wal.turn_done(turn);
+                self.context.driver.on_durable(turn);
+                self.clients.turn_durable();
+                self.storage.turn_durable(&mut self.context, turn);
+            }
+            Event::TurnRefused => self.context.wal.turn_refused(),
+            Event::JobDone(id, done) => self.job_done(id, done),
+            Event::Metadata(snapshot, changes) => self.adopt(snapshot, &changes),
+            Event::AskMetadata(wait) => {
+                self.on_controller(|controller, context| controller.metadata_asked(context, wait))
+            }
+            Event::MetadataKnown(wait, is_known) => {
+                self.coordinators.metadata_known(&mut self.context, wait, is_known);
+            }
+            Event::Leaders(events) => {
+                self.on_controller(|controller, context| controller.leaders_reported(context, events))
+            }
+            Event::Peer { from, message } => self.peer_message(from, message),
+            Event::OlderNode(node, version) => {
+                self.context.older_nodes.insert(node, version);
+            }
+            Event::NodeShards(node, count) => {
+                self.on_controller(|controller, _| controller.shard_count_known(node, count));
+            }
+            Event::NodeUp(node) => self.node_up(node),
+            Event::NodeDown { node, refused } => self.node_down(node, refused),
+            Event::Expelled { by } => {
+                self.on_controller(|controller, context| controller.expelled(context, by))
+            }
+            Event::Unsent { group, to, kind } => self.context.not_sent(group, to, kind),
+            Event::Stop => self.stop(),
+        }
+    }
+
+    /// Answers a heartbeat of a stable consumer group between two shard steps, without running a step. If
+    /// this returns `None`, nothing has changed and the caller must submit the heartbeat as an event.
+    pub fn renew(
+        &mut self,
+        partition: RaftGroupId,
+        renewal: &Renewal<'_>,
+        now_ms: u64,
+    ) -> Option<ModernResponse> {
+        // This path skips the tick that makes a suspended leader step down. That is safe, because a leader
+        // that was suspended has no recent quorum contact (core/docs/safety.md, rule 22).
+        let is_sure = self.context.driver.has_quorum_contact(partition, now_ms);
+        if !self.context.serves() || !is_sure {
+            return None;
+        }
+        let response = self.coordinators.groups.renew(partition, renewal, now_ms)?;
+        self.context.metrics.heartbeats_at_rest.add(1);
+        Some(response)
+    }
+
+    fn request(&mut self, call: Call, request: Request) {
+        if let Some(request) = self.clients.until_committed(&mut self.context, call, request) {
+            self.serve_with_contact(call, request);
+        }
+    }
+
+    fn serve_with_contact(&mut self, call: Call, request: Request) {
+        if let Some(request) = self.clients.until_contact(&mut self.context, call, request) {
+            self.serve(call, request);
+        }
+    }
+
+    fn serve(&mut self, call: Call, request: Request) {
+        if request.is_for_controller() && self.controller.is_none() {
+            return self.context.reply(call, Reply::Unavailable);
+        }
+        match request {
+            Request::Produce(slice) => self.clients.produce(&mut self.context, call, slice),
+            Request::Fetch(slice) => self.clients.fetch(&mut self.context, call, slice, None),
+            Request::FetchFrom { slice, rack } => {
+                self.clients.fetch(&mut self.context, call, slice, Some(rack))
+            }
+            Request::FetchNow { fetch } => self.clients.fetch_now(&mut self.context, fetch),
+            Request::ListOffsets(queries) => self.clients.list_offsets(&mut self.context, call, &queries),
+            Request::EpochEnd(queries) => self.clients.epoch_ends(&mut self.context, call, &queries),
+            Request::Producers(groups) => self.clients.describe_producers(&mut self.context, call, &groups),
+            Request::DeleteRecords { items, timeout_ms } => {
+                self.clients.delete_records(&mut self.context, call, &items, timeout_ms)
+            }
+            Request::Elect { elections, timeout_ms } => {
+                let elect = |controller: &mut ControllerHost, context: &mut _| {
+                    controller.elect(context, call, elections, timeout_ms)
+                };
+                let transfers = self.on_controller(elect);
+                self.hand_over(&transfers);
+            }
+            Request::TransferLeader { group, to } => {
+                let is_full = self.clients.is_full(&self.context);
+                self.replication.transfer_asked(&mut self.context, call, group, to, is_full);
+            }
+            Request::Sizes => self.clients.sizes(&mut self.context, call),
+            Request::Group { partition, request } => {
+                self.group_request(call, partition, request);
+            }
+            Request::GroupAll(request) => {
+                self.coordinators.groups.request_to_all(&mut self.context, call, &request)
+            }
+            Request::Transaction { partition, request } => {
+                let transactions = &mut self.coordinators.transactions;
+                let wait = transactions.request(&mut self.context, Asker::One(call), partition, *request);
+                self.ask_for(wait);
+            }
+            Request::TransactionAll(request) => {
+                self.coordinators.transactions.request_to_all(&mut self.context, call, &request);
+            }
+            Request::Share(request) => self.shares.request(&mut self.context, call, *request),
+            Request::Markers(items) => self.clients.write_markers(&mut self.context, call, &items),
+            Request::Controller { request, timeout_ms } => self.on_controller(|controller, context| {
+                controller.admin_request(context, call, *request, timeout_ms);
+            }),
+            Request::ProducerId => {
+                self.on_controller(|controller, context| controller.producer_id(context, call))
+            }
+            Request::Watermarks(partitions) => self.watermarks.request(&mut self.context, call, &partitions),
+        }
+    }
+
+    /// Passes a request to its group coordinator. If the request is part of a transaction, the transaction is
+    /// verified first.
+    fn group_request(&mut self, call: Call, partition: RaftGroupId, request: Box<GroupRequest>) {
+        let admitted = self.clients.admit_offsets(&mut self.context, call, partition, request);
+        if let Some(request) = admitted {
+            self.serve_group(call, partition, *request);
+        }
+    }
+
+    fn serve_group(&mut self, call: Call, partition: RaftGroupId, request: GroupRequest) {
+        let groups = &mut self.coordinators.groups;
+        let wait = groups.request(&mut self.context, Asker::One(call), partition, request);
+        self.ask_for(wait);
+    }
+
+    /// Requests newer metadata if a coordinator is waiting for it.
+    fn ask_for(&mut self, wait: Option<MetadataWait>) {
+        if let Some(wait) = wait {
+            self.ask_for_metadata(wait);
+        }
+    }
+
+    /// Handles a message between a partition leader and a transaction coordinator.
+    fn transaction_message(&mut self, from: NodeId, group: RaftGroupId, message: TransactionMessage) {
+        match message {
+            TransactionMessage::MayBegin(candidate) => {
+                let transactions = &mut self.coordinators.transactions;
+                let wait = transactions.may_begin(&mut self.context, from, group, candidate);
+                self.ask_for(wait);
+            }
+            TransactionMessage::Begin { producer_id, number, error } => {
+                let context = &mut self.context;
+                let admitted = self.clients.admission_answered(context, group, producer_id, number, error);
+                for (call, partition, request) in admitted {
+                    self.serve_group(call, partition, *request);
+                }
+            }
+            TransactionMessage::End { coordinator, order, token } => {
+                let asker = MarkerAsker::Coordinator { node: from, group: coordinator, token };
+                self.clients.write_marker(&mut self.context, order, asker);
+            }
+            TransactionMessage::Ended { token, error } => {
+                self.coordinators.transactions.marker_written(&self.context, group, token, error);
+            }
+        }
+    }
+
+    /// Handles a message between a share group's coordinator, its share state coordinator and the partition
+    /// leader.
+    fn share_message(&mut self, from: NodeId, group: RaftGroupId, message: ShareMessage) {
+        let context = &mut self.context;
+        match (message.is_answer, message.operation) {
+            (true, Operation::Read | Operation::Write) => self.shares.answered(context, group, message),
+            (true, _) if group == RaftGroupId::METADATA => self.watermarks.answered(context, from, &message),
+            (true, _) => self.coordinators.groups.share_answered(context, group, &message),
+            (false, Operation::End) => ShareLeaders::tell_end(context, from, group, &message),
+            (false, _) => {
+                let wait = self.coordinators.shares.request(context, Asker::Node(from), group, message);
+                self.ask_for(wait);
+            }
+        }
+    }
+
+    /// Handles a message from a shard of another node.
+    fn peer_message(&mut self, from: NodeId, message: PeerMessage) {
+        match message {
+            PeerMessage::Raft { group, message } => self.raft_message(from, group, message),
+            PeerMessage::Heartbeats(list) => {
+                for (group, message) in list {
+                    self.raft_message(from, group, message);
+                }
+            }
+            PeerMessage::Leaders(events) => {
+                self.on_controller(|controller, context| controller.leaders_told(context, from, events));
+            }
+            PeerMessage::Compacted { group, peer, up_to } => {
+                self.storage.compacted_elsewhere(&mut self.context, from, group, peer, up_to);
+            }
+            PeerMessage::Cached(reports) => self.cache_reported(from, &reports),
+            PeerMessage::DiskLow => self.context.disk_low_reported(from),
+            PeerMessage::LogStart { group, offset } => {
+                if let Some(offset) = self.context.log_start_reported(from, group, offset) {
+                    self.storage.log_start_moved(&mut self.context, group, offset);
+                    self.context.changed.touched.insert(group);
+                }
+            }
+            PeerMessage::Transaction { group, message } => self.transaction_message(from, group, message),
+            PeerMessage::Share { group, message } => self.share_message(from, group, message),
+            PeerMessage::Ask { id, body } => {
+                let transfers =
+                    self.on_controller(|controller, context| controller.asked(context, from, id, &body));
+                self.hand_over(&transfers);
+            }
+            PeerMessage::Answer { id, body } => {
+                self.on_controller(|controller, context| controller.answered(context, from, id, &body));
+            }
+        }
+    }
+
+    fn raft_message(&mut self, from: NodeId, group: RaftGroupId, message: Message) {
+        if self.replication.is_to_come(&self.context, group) {
+            return self.replication.keep_early(&mut self.context, from, group, message);
+        }
+        if self.creation.is_waiting(group) {
+            self.make_partition(group);
+        }
+        self.replication.step(&mut self.context, from, group, message);
+    }
+
+    /// Called when the metadata contains all Raft groups up to `newest`. Delivers the messages that arrived
+    /// before those Raft groups were known.
+    pub fn groups_known(&mut self, newest: RaftGroupId) {
+        for (from, group, message) in self.replication.take_early(&mut self.context, newest) {
+            self.raft_message(from, group, message);
+        }
+    }
+
+    /// Handles a node becoming reachable.
+    fn node_up(&mut self, node: NodeId) {
+        self.replication.node_up(&mut self.context, node);
+        self.storage.tell_compacted_again();
+        self.on_controller(|controller, context| controller.reachable_changed(context, node, true, false));
+    }
+
+    /// Handles a node becoming unreachable. `refused` means that its process is known to be down.
+    fn node_down(&mut self, node: NodeId, refused: bool) {
+        self.replication.node_down(&mut self.context, node, refused);
+        self.on_controller(|controller, context| controller.reachable_changed(context, node, false, refused));
+    }
+
+    fn job_done(&mut self, id: JobId, done: JobDone) {
+        let Some(owner) = self.context.jobs.remove(&id) else { return };
+        match (owner, done) {
+            (JobOwner::Wal, JobDone::Wal(done)) => self.wal_job_done(done),
+            (JobOwner::Wal, JobDone::Cache(file)) => self.cache_file_created(file),
+            (JobOwner::Space, JobDone::FreeSpace(free_bytes)) => self.context.space_measured(free_bytes),
+            (JobOwner::Opening, JobDone::Opened(batches)) => self.clients.opened(&mut self.context, batches),
+            (JobOwner::Files(group), JobDone::File(done)) => {
+                self.storage.files_done(&mut self.context, group, done)
+            }
+            (JobOwner::Fetch { fetch, item }, JobDone::File(done)) => {
+                self.clients.fetch_read(&mut self.context, fetch, item, done)
+            }
+            (JobOwner::ReadAhead(number), JobDone::File(done)) => self.clients.read_ahead_done(number, done),
+            (JobOwner::Offsets { request, item }, JobDone::File(done)) => {
+                self.clients.offset_found(&mut self.context, request, item, done);
+            }
+            (JobOwner::CatchUp { group, low, high }, JobDone::File(done)) => {
+                self.replication.read_for_follower_done(&mut self.context, group, low, high, done);
+            }
+            (JobOwner::Load(group, from), JobDone::File(done)) => {
+                self.coordinators.log_read(&self.context, group, from, done);
+            }
+            (JobOwner::Share(number), JobDone::File(done)) => {
+                self.shares.job_done(&mut self.context, number, done)
+            }
+            (JobOwner::Deleted, JobDone::File(done)) => files_deleted(&mut self.context, done),
+            (JobOwner::Compaction(group), JobDone::File(done)) => {
+                self.storage.compaction_stepped(&mut self.context, group, done);
+            }
+            (JobOwner::RemovedFiles(group), JobDone::File(done)) => self.removed_files_done(group, done),
+            (owner, done) => unreachable!("a job of {owner:?} returned the mismatched result {done:?}"),
+        }
+    }
+
+    /// Takes the outputs produced since the last call.
+    pub fn take_outputs(&mut self) -> Outputs {
+        std::mem::take(&mut self.context.out)
+    }
+
+    fn wal_job_done(&mut self, done: std::io::Result<()>) {
+        if let Err(error) = self.context.wal.job_done(done, self.context.now.mono_ms) {
+            self.context.fail(format!("preparing a WAL segment: {error}"));
+        }
+    }
+
+    /// The partition files that the node keeps open.
+    #[must_use]
+    pub fn files(&self) -> Arc<FileCache> {
+        self.context.store.cache.clone()
+    }
+
+    /// Returns the bytes of entries in memory, which [`ShardLimits::tail_bytes_max`] limits.
+    #[must_use]
+    pub fn tail_bytes(&self) -> usize {
+        self.context.driver.tail_bytes()
+    }
+
+    /// Returns the Raft driver, for inspection by the simulator.
+    #[must_use]
+    pub fn driver(&self) -> &Driver {
+        &self.context.driver
+    }
+
+    /// Returns the shard's metrics.
+    #[must_use]
+    pub fn metrics(&self) -> &Arc<ShardMetrics> {
+        &self.context.metrics
+    }
+
+    /// Returns whether requests are served normally. False once a shutdown has transferred this shard's
+    /// leaderships.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        self.context.serves()
+    }
+
+    /// Sets the maximum number of Raft groups that a step may visit.
+    pub fn set_visits_max(&mut self, visits_max: usize) {
+        self.context.driver.set_visits_max(visits_max);
+    }
+
+    /// Returns the shard's replicas, for inspection by the simulator.
+    #[must_use]
+    pub fn partitions(&self) -> &BTreeMap<RaftGroupId, Partition> {
+        &self.context.partitions
+    }
+}
+
+#[cfg(test)]
+mod tests;

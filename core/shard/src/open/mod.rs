@@ -1,0 +1,427 @@
+//! Recovery: builds a running shard from the state on disk, including after a crash.
+//!
+//! ```text
+//! recover_wal (each shard)  ─▶  MetadataLog::open (Raft group 0 on shard 0: the cluster metadata)  ─▶  Shard::open (each)
+//! ```
+//! Recovery is blocking, and runs before anything is served. It does all I/O through [`Disk`], so the
+//! simulator restarts shards with the same code. Memory stays bounded: committed WAL entries that exceed the
+//! memory budget are written to the partition files as they are read.
+//!
+//! Nothing is deleted before the metadata is known (core/docs/safety.md, rule 19). A Raft group that is in
+//! the WAL but not in the metadata belongs to a deleted topic.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use chronik_core_config::topic::TopicConfig;
+use chronik_core_metadata::names::CLUSTER_METADATA;
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_raft::driver::{Driver, DriverConfig, GroupInit};
+use chronik_wal::disk::Disk;
+use chronik_wal::entry::{FlushPoint, GroupState, LogEntry, LogSink, LogStart};
+use chronik_wal::frame::WalIdentity;
+use chronik_wal::partition::{FileCache, FileLimits, FileStore, PartitionIdentity, PartitionLog};
+use chronik_wal::recovery::{EntryFrame, Recovered};
+use chronik_wal::shard_wal::{PARTITIONS, ShardWal, WalConfig, WalError};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId};
+use chronik_wal::write_cache::recover_with_cache;
+
+use super::clients::ClientRequests;
+use super::context::{Changed, ShardContext};
+use super::controller::ControllerHost;
+use super::coordinators::AllCoordinators;
+use super::creation::PartitionCreation;
+use super::memory::MemoryUse;
+use super::replication::{Budgets, Replication};
+use super::stop::Stopping;
+use super::storage::Storage;
+use super::topics::metadata_identity;
+use super::{Shard, ShardLimits, Timer, topics};
+use crate::metrics::ShardMetrics;
+use crate::partition::{Partition, PartitionName, producer_limits};
+
+mod files;
+mod metadata_log;
+
+pub use metadata_log::MetadataLog;
+
+use files::{OpenedGroup, few_entries, open_group, remove_files};
+
+/// An error that prevents a shard from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The WAL cannot be read.
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    /// The files of the metadata log cannot be used.
+    #[error("the metadata log: {0}")]
+    Metadata(String),
+    /// A Raft group's state is inconsistent.
+    #[error("group {group}: {why}")]
+    Group {
+        /// The Raft group.
+        group: RaftGroupId,
+        /// A description of the problem.
+        why: String,
+    },
+}
+
+/// The startup parameters of a shard, apart from its state on disk.
+#[derive(Clone)]
+pub struct ShardSeed {
+    /// This node.
+    pub node: NodeId,
+    /// The shard.
+    pub shard: ShardId,
+    /// Number of shards of the node.
+    pub shard_count: u16,
+    /// The shard's resource limits.
+    pub limits: ShardLimits,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// The WAL's layout.
+    pub wal: WalConfig,
+    /// Open files and mappings, shared by the node.
+    pub files: Arc<FileCache>,
+    /// The replication throttle budgets, shared by the node.
+    pub budgets: Arc<Budgets>,
+    /// Random seed for election timeouts and member ids. Different at each startup.
+    pub seed: u64,
+    /// Unix time at startup, in milliseconds.
+    pub wall_ms: i64,
+    /// The shard's metrics.
+    pub metrics: Arc<ShardMetrics>,
+}
+
+impl ShardSeed {
+    fn store(&self) -> FileStore {
+        FileStore { data_dir: self.data_dir.join(PARTITIONS), cache: self.files.clone() }
+    }
+
+    fn identity(&self) -> &WalIdentity {
+        &self.wal.identity
+    }
+}
+
+/// Recovers a shard's WAL, after adding to it the batches from the shard's write cache.
+///
+/// # Errors
+/// If the disk fails or the WAL belongs to another node. Corruption is reported in the returned value
+/// instead.
+pub fn recover_wal(disk: &dyn Disk, seed: &ShardSeed) -> Result<Recovered, OpenError> {
+    debug_assert_eq!(seed.identity().shard, seed.shard);
+    Ok(recover_with_cache(disk, &seed.wal)?)
+}
+
+/// The additional startup state of shard 0.
+pub struct MetadataPart {
+    /// The metadata log as it was read.
+    pub log: MetadataLog,
+    /// The controller host, which holds the metadata state.
+    pub host: ControllerHost,
+}
+
+/// A corrupt replica, which is not served. Its recovered data stays in the WAL for `log repair`.
+#[derive(Debug)]
+pub(crate) struct Damaged {
+    /// The identity of the replica's files, needed to move them aside when the replica is removed. It is
+    /// stored here because the metadata may no longer contain the partition by then.
+    pub(crate) identity: PartitionIdentity,
+    /// A description of the corruption.
+    pub(crate) reason: String,
+    /// The replica's peer id. The replica never restarts under this id (core/docs/safety.md, rule 8).
+    pub(crate) peer: PeerId,
+    /// The replica's latest Raft state. It is written to the WAL again before the WAL segment that holds it
+    /// is recycled.
+    pub(crate) state: Option<GroupState>,
+    /// The position up to which the replica's files are synced. Every checkpoint must repeat it. Otherwise
+    /// the next startup would treat all the files as leftovers.
+    pub(crate) flushed: Option<FlushPoint>,
+    /// The replica's WAL entries, which are written to the WAL again like `state`. Empty if they are too
+    /// large to keep in memory, in which case their WAL segments are retained.
+    pub(crate) entries: Vec<EntryFrame>,
+    /// Whether WAL segments must be kept instead of recycled. If the segment that proves the corruption were
+    /// recycled, a later startup would treat the replica as valid.
+    pub(crate) in_wal: bool,
+}
+
+impl Shard {
+    /// Starts a shard: opens a new WAL segment, loads the Raft groups, creates the replicas that are only in
+    /// the metadata, and removes those that are not in the metadata.
+    ///
+    /// # Errors
+    /// If the disk fails or a Raft group's state is inconsistent.
+    pub fn open(
+        disk: &dyn Disk,
+        seed: &ShardSeed,
+        mut recovered: Recovered,
+        snapshot: Arc<Snapshot>,
+        metadata: Option<MetadataPart>,
+    ) -> Result<Self, OpenError> {
+        let wal = ShardWal::open(disk, seed.wal.clone(), &mut recovered)?;
+        let mut shard = Self::empty(seed, wal, snapshot);
+        if let Some(part) = metadata {
+            shard.load_metadata(part)?;
+        }
+        shard.load_partitions(disk, seed, &mut recovered)?;
+        for group in recovered.groups.keys() {
+            tracing::info!(group = group.0, "removing the Raft group of a deleted topic");
+            shard.context.wal.put_removed(*group);
+        }
+        if recovered.has_lost_cache {
+            shard.warn_of_lost_cache();
+        }
+        shard.context.set_timer(0, Timer::Periodic);
+        shard.context.set_timer(0, Timer::Balance);
+        Ok(shard)
+    }
+
+    fn empty(seed: &ShardSeed, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
+        let timing = seed.limits.timing;
+        let tick_ms = timing.heartbeat_interval_ms / 2;
+        let driver = Driver::new(DriverConfig {
+            tick_ms,
+            heartbeat_ticks: 2,
+            election_ticks: (timing.election_timeout_ms / tick_ms) as usize,
+            seed: seed.seed,
+            tail_budget_bytes: usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX),
+            // Effectively unlimited: the shard's memory budget stops produce requests long before this limit.
+            uncommitted_bytes_max: 1 << 40,
+            ..DriverConfig::default()
+        });
+        let groups = snapshot.topics.values().flat_map(|topic| &topic.partitions).map(|view| view.group);
+        let newest_group = groups.max().unwrap_or(RaftGroupId::METADATA);
+        let context = ShardContext {
+            id: seed.shard,
+            node: seed.node,
+            directory: seed.identity().directory,
+            shard_count: seed.shard_count,
+            limits: seed.limits.clone(),
+            config: snapshot.config.clone(),
+            store: seed.store(),
+            driver,
+            wal,
+            partitions: BTreeMap::new(),
+            damaged: BTreeMap::new(),
+            snapshot,
+            nodes_up: std::collections::BTreeSet::new(),
+            older_nodes: Default::default(),
+            jobs: BTreeMap::new(),
+            timers: std::collections::BTreeSet::new(),
+            next_number: 0,
+            now: super::Now::default(),
+            metrics: seed.metrics.clone(),
+            changed: Changed::default(),
+            memory: MemoryUse::default(),
+            space: Default::default(),
+            stopping: Stopping::No,
+            out: super::Outputs::default(),
+        };
+        Self {
+            context,
+            clients: ClientRequests::default(),
+            replication: Replication::new(seed.budgets.clone(), newest_group),
+            storage: Storage::default(),
+            coordinators: AllCoordinators::default(),
+            shares: Default::default(),
+            watermarks: Default::default(),
+            creation: PartitionCreation::default(),
+            caching: Default::default(),
+            controller: None,
+            start_seed: seed.seed,
+            closings: 0,
+        }
+    }
+
+    fn load_metadata(&mut self, part: MetadataPart) -> Result<(), OpenError> {
+        let MetadataPart { log, mut host } = part;
+        if let Some(opened) = &log.opened {
+            host.found_in_files(opened.files.bytes());
+        }
+        self.controller = Some(host);
+        let group = RaftGroupId::METADATA;
+        let name = PartitionName { topic: CLUSTER_METADATA.into(), topic_id: uuid::Uuid::nil(), index: 0 };
+        let config = Arc::new(TopicConfig::internal_log());
+        let Some(opened) = log.opened else {
+            let files = PartitionLog::new(
+                &self.context.store,
+                metadata_identity(),
+                LogStart::default(),
+                FileLimits::default(),
+            );
+            self.context
+                .partitions
+                .insert(group, Partition::new(name, group, config, files, &self.context.config));
+            return Ok(());
+        };
+        let partition =
+            Partition::recovered(name, group, config, opened.files, &opened.state, &self.context.config);
+        self.add_recovered(partition, opened.state, opened.entries)?;
+        self.on_controller(|controller, context| controller.name_metadata_members(context));
+        Ok(())
+    }
+
+    fn load_partitions(
+        &mut self,
+        disk: &dyn Disk,
+        seed: &ShardSeed,
+        recovered: &mut Recovered,
+    ) -> Result<(), OpenError> {
+        let snapshot = self.context.snapshot.clone();
+        let mut budget = usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX);
+        let mut spare_bytes = seed.limits.recovery_bytes_max;
+        for topic in snapshot.topics.values() {
+            for (number, partition) in topic.partitions.iter().enumerate() {
+                let Some(own) = self.context.own_replica(partition) else { continue };
+                let group = partition.group;
+                let identity = topics::identity(topic, number as i32, group);
+                let found = recovered.groups.get(&group).and_then(|found| found.state.as_ref());
+                if found.is_some_and(|state| state.peer != own) {
+                    // The data on disk belongs to an earlier replica. This node's current replica is new and
+                    // starts empty (rule 8).
+                    recovered.groups.remove(&group);
+                    self.context.wal.put_removed(group);
+                    remove_files(disk, &self.context.store, identity, topics::file_limits(topic))
+                        .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
+                    self.add_partition(topic, number);
+                    continue;
+                }
+                if let Some(reason) = recovered.damage.reason(group) {
+                    let reason = reason.to_owned();
+                    let found = recovered.groups.remove(&group).unwrap_or_default();
+                    let damaged = Damaged {
+                        identity,
+                        reason,
+                        peer: own,
+                        state: found.state,
+                        flushed: found.flushed,
+                        entries: Vec::new(),
+                        in_wal: true,
+                    };
+                    self.mark_damaged(&topic.name, number, group, damaged);
+                    continue;
+                }
+                let Some(found) = recovered.groups.remove(&group) else {
+                    self.add_partition(topic, number);
+                    continue;
+                };
+                let damaged = |reason| {
+                    let entries = few_entries(disk, seed, group, &found);
+                    Damaged {
+                        identity: identity.clone(),
+                        reason,
+                        peer: own,
+                        state: found.state.clone(),
+                        flushed: found.flushed,
+                        // Entries that are not in memory cannot be written again, so their WAL segments must
+                        // be kept.
+                        in_wal: entries.len() < found.entries.len(),
+                        entries,
+                    }
+                };
+                let policy = topics::roll_policy(&snapshot, &topic.config, &topic.name);
+                let limits = topics::file_limits(topic);
+                let opened = open_group(
+                    disk,
+                    seed,
+                    &self.context.store.clone(),
+                    identity.clone(),
+                    limits,
+                    group,
+                    found.clone(),
+                    &policy,
+                    &mut budget,
+                );
+                let fit = |opened: OpenedGroup| {
+                    opened.fit(disk, &policy, &mut spare_bytes).map_err(|error| error.to_string())
+                };
+                let opened = match opened.map_err(|error| error.to_string()).and_then(fit) {
+                    Ok(opened) => opened,
+                    Err(reason) => {
+                        self.mark_damaged(&topic.name, number, group, damaged(reason));
+                        continue;
+                    }
+                };
+                let name = topics::partition_name(topic, number as i32);
+                let written = opened.files.written().next_offset;
+                let log_end = opened.entries.last().map_or(written, LogEntry::next_offset);
+                let mut made = Partition::recovered(
+                    name,
+                    group,
+                    topic.config.clone(),
+                    opened.files,
+                    &opened.state,
+                    &self.context.config,
+                );
+                made.members = partition.replicas.to_vec();
+                let (data, limits) = (&opened.state.snapshot_data, producer_limits(&self.context.config));
+                let mut recovered =
+                    made.recover_producers(disk, opened.snapshot, data, log_end, limits, seed.wall_ms);
+                if recovered.is_ok() && files::is_sole_voter(&opened.state) {
+                    // A producer snapshot beyond the log end covers entries that a repair discarded. No other
+                    // replica can restore them, so remove such snapshots.
+                    recovered = made.files.remove_snapshots_above(disk, log_end);
+                }
+                if let Err(error) = recovered {
+                    self.mark_damaged(&topic.name, number, group, damaged(error.to_string()));
+                    continue;
+                }
+                self.context.wal.restore_placed(group, opened.placed);
+                self.add_recovered(made, opened.state, opened.entries)?;
+                self.add_coordinator(&topic.name, group, number as i32);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a partition offline because its log has lost acknowledged data (core/docs/safety.md, rules 3 and
+    /// 8).
+    fn mark_damaged(&mut self, topic: &str, number: usize, group: RaftGroupId, damaged: Damaged) {
+        tracing::error!(
+            group = group.0,
+            reason = damaged.reason,
+            "{topic}-{number} is corrupt and stays offline (KAFKA_STORAGE_ERROR): stop this node and run \
+             `chronik-server log repair`"
+        );
+        if damaged.in_wal {
+            tracing::error!(
+                shard = self.context.id.0,
+                "the WAL of this shard is not recycled until the corrupt partition {topic}-{number} is \
+                 repaired or replaced; produce requests to all partitions of the shard wait once the WAL is \
+                 full"
+            );
+        }
+        self.context.damaged.insert(group, damaged);
+    }
+
+    fn add_recovered(
+        &mut self,
+        partition: Partition,
+        state: GroupState,
+        entries: Vec<LogEntry>,
+    ) -> Result<(), OpenError> {
+        let group = partition.group;
+        let init = GroupInit {
+            group,
+            state,
+            entries,
+            flushed: partition.files.written(),
+            file_term_runs: partition
+                .files
+                .term_runs()
+                .iter()
+                .map(|run| (run.first_index, run.term))
+                .collect(),
+        };
+        self.context
+            .driver
+            .add_group(init)
+            .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
+        self.context.partitions.insert(group, partition);
+        self.configure_replica(group);
+        self.context.tell_unreachable(group, &[]);
+        self.storage.delete_leftovers(&mut self.context, group);
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! Returns leadership to preferred replicas. Each shard does so for the partitions that it leads.
+//!
+//! A check runs every `leader.imbalance.check.interval.seconds`. It examines only the partitions whose
+//! preferred replica is on another node, so it costs nothing in a balanced cluster. Many transfers run
+//! concurrently.
+//!
+//! Invariants: leadership moves only to a preferred replica that has caught up, and whose node has been up
+//! for [`SETTLE_MS`]. If leadership returns to this replica soon after a transfer, the wait before the next
+//! transfer doubles, so that leadership does not flap.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_raft::error::ProposeError;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::Replication;
+use super::leader_transfer::TRANSFERS_MAX;
+use crate::Timer;
+use crate::context::ShardContext;
+
+/// Timer interval while there is nothing to transfer. `BUSY_STEP_MS` is the interval while transfers are
+/// queued behind the concurrency limit.
+const IDLE_STEP_MS: u64 = 1_000;
+const BUSY_STEP_MS: u64 = 10;
+
+/// Minimum time that a leader keeps a partition before transferring it. The target node must also have been
+/// up for this long.
+const SETTLE_MS: u64 = 5_000;
+
+/// A follower counts as caught up if it had the whole log at most this long ago. ISR membership is not
+/// enough, because it allows a lag of 30 seconds. A transfer to a follower with such a lag would block
+/// producers and then fail.
+const CAUGHT_UP_MS: u64 = 500;
+
+/// A partition is flapping if its leadership returns to this replica within this time after a transfer.
+const FLAP_MS: u64 = 15_000;
+
+/// Maximum number of times that a flapping partition's wait doubles. The longest wait is 320 seconds, which
+/// is close to Kafka's default check interval.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// The last transfer of a partition.
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    at_ms: u64,
+    /// Number of earlier transfers after which leadership soon returned to this replica.
+    failures: u32,
+}
+
+/// The state of leader balancing on a shard.
+#[derive(Debug, Default)]
+pub(super) struct Balance {
+    up_since_ms: BTreeMap<NodeId, u64>,
+    /// Partitions led by this shard whose preferred replica is on another node, each with the time at which
+    /// that became so.
+    misplaced: BTreeMap<RaftGroupId, u64>,
+    attempts: BTreeMap<RaftGroupId, Attempt>,
+    /// Partitions that the current check has yet to examine.
+    to_check: Vec<RaftGroupId>,
+    under_way: BTreeSet<RaftGroupId>,
+    next_check_ms: u64,
+}
+
+impl Replication {
+    pub(super) fn node_changed(&mut self, context: &ShardContext, node: NodeId, is_up: bool) {
+        match is_up {
+            true => drop(self.balance.up_since_ms.insert(node, context.now.mono_ms)),
+            false => drop(self.balance.up_since_ms.remove(&node)),
+        }
+    }
+
+    pub(super) fn balance_leadership_changed(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        leadership: Leadership,
+    ) {
+        self.balance.misplaced.remove(&group);
+        if matches!(leadership, Leadership::Leader { .. }) {
+            self.preference_changed(context, group);
+        }
+    }
+
+    /// Rechecks a partition whose preferred replica may have changed.
+    pub(crate) fn preference_changed(&mut self, context: &ShardContext, group: RaftGroupId) {
+        if context.config.auto_leader_rebalance_enable && self.preferred_elsewhere(context, group).is_some() {
+            self.balance.misplaced.entry(group).or_insert(context.now.mono_ms);
+        }
+    }
+
+    /// Returns the node of the preferred replica, if this shard leads the partition and the preferred replica
+    /// is on another node.
+    fn preferred_elsewhere(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
+        context.led(group).ok()?;
+        self.preferred(context, group).filter(|node| *node != context.node)
+    }
+
+    /// Starts a check if one is due, and starts transfers up to the concurrency limit.
+    pub(crate) fn balance(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        let balance = &mut self.balance;
+        if context.serves() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
+            let every_s = u64::try_from(context.config.leader_imbalance_check_interval_seconds).unwrap_or(1);
+            balance.next_check_ms = now_ms.saturating_add(every_s.saturating_mul(1_000));
+            balance.to_check = balance.misplaced.keys().rev().copied().collect();
+            let misplaced = &balance.misplaced;
+            balance
+                .attempts
+                .retain(|group, last| misplaced.contains_key(group) || now_ms < last.at_ms + FLAP_MS);
+        }
+        let is_transferring = |group: &RaftGroupId| {
+            matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
+        };
+        balance.under_way.retain(is_transferring);
+        while self.balance.under_way.len() < TRANSFERS_MAX
+            && let Some(group) = self.balance.to_check.pop()
+        {
+            self.return_leadership(context, group);
+        }
+        let step_ms = if self.balance.to_check.is_empty() { IDLE_STEP_MS } else { BUSY_STEP_MS };
+        context.set_timer(now_ms + step_ms, Timer::Balance);
+    }
+
+    fn return_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let now_ms = context.now.mono_ms;
+        let Some(node) = self.preferred_elsewhere(context, group) else {
+            self.balance.misplaced.remove(&group);
+            return;
+        };
+        let (Some(&since_ms), Some(&up_ms)) =
+            (self.balance.misplaced.get(&group), self.balance.up_since_ms.get(&node))
+        else {
+            return;
+        };
+        let last = self.balance.attempts.get(&group).filter(|last| since_ms < last.at_ms + FLAP_MS);
+        let failures = last.map_or(0, |last| (last.failures + 1).min(DOUBLINGS_MAX));
+        let from_ms = since_ms.max(up_ms).max(last.map_or(0, |last| last.at_ms));
+        if now_ms < from_ms + (SETTLE_MS << failures) {
+            return;
+        }
+        self.refresh_in_sync(context, group);
+        let Some((_, peer)) = self.successors(context, group).into_iter().find(|(other, _)| *other == node)
+        else {
+            return;
+        };
+        let follower =
+            context.partitions.get(&group).and_then(|partition| partition.in_sync.followers.get(&peer));
+        let recent_ms = context.limits.timing.scaled(CAUGHT_UP_MS);
+        let has_caught_up = follower
+            .and_then(|follower| follower.caught_up_ms)
+            .is_some_and(|at_ms| now_ms <= at_ms + recent_ms);
+        if has_caught_up && context.driver.transfer_leader(group, peer) {
+            tracing::debug!(group = group.0, to = node.0, "returning leadership to the preferred replica");
+            self.balance.attempts.insert(group, Attempt { at_ms: now_ms, failures });
+            self.balance.under_way.insert(group);
+        }
+    }
+}

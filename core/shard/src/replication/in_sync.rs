@@ -1,0 +1,155 @@
+//! Computes the ISR of the partitions that this shard leads (core/docs/safety.md, rule 14).
+//!
+//! A voter is in sync if it had the whole log at some time during the last `replica.lag.time.max.ms`, and its
+//! process is not known to be down. The ISR is cached in the partition, so that a produce request need not
+//! scan Raft's progress trackers. It is recomputed when entries are applied while a follower lags, when a
+//! peer connection comes up or goes down, and when leadership begins. A quiescent Raft group is not checked:
+//! its followers have the whole log, and connection failures are reported separately. Each change is reported
+//! to shard 0 as a leader event.
+//!
+//! Acknowledgements depend only on the entries that followers have, never on the ISR. The ISR decides only
+//! which writes are rejected.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chronik_raft::driver::MemberProgress;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+
+use super::Replication;
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::message::LeaderEvent;
+use crate::partition::in_sync::{Follower, InSync};
+
+/// Interval at which Raft groups with a lagging follower are rechecked.
+const LOOK_EVERY_MS: u64 = 100;
+
+/// The Raft groups whose ISR is due to be rechecked.
+#[derive(Debug, Default)]
+pub struct Watch {
+    groups: BTreeSet<RaftGroupId>,
+    is_timed: bool,
+}
+
+impl Replication {
+    /// Initializes the ISR when this replica becomes leader. Reachable replicas are assumed to be in sync at
+    /// first.
+    pub(crate) fn in_sync_begins(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let members = context.driver.progress(group);
+        let now_ms = context.now.mono_ms;
+        let reached = |peer: PeerId| context.reachable(group, peer).map(|_| now_ms);
+        let follower = |member: &MemberProgress| (member.peer, Follower::caught_up_at(reached(member.peer)));
+        let followers = members.iter().map(follower).collect();
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        partition.in_sync = InSync { followers, ..InSync::default() };
+        self.refresh_in_sync(context, group);
+    }
+
+    /// Clears the ISR when this replica loses leadership.
+    pub(crate) fn in_sync_ends(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        self.in_sync.groups.remove(&group);
+        self.throttle_ends(context, group);
+        if let Some(partition) = context.partitions.get_mut(&group) {
+            partition.in_sync = InSync::default();
+        }
+    }
+
+    /// Schedules an ISR check for a Raft group in which a follower may have fallen behind.
+    pub(crate) fn watch_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let has_followers =
+            context.partitions.get(&group).is_some_and(|p| p.in_sync.count() > 0 && p.members.len() > 1);
+        if has_followers {
+            self.in_sync.groups.insert(group);
+            self.time_in_sync(context);
+        }
+    }
+
+    fn time_in_sync(&mut self, context: &mut ShardContext) {
+        if !std::mem::replace(&mut self.in_sync.is_timed, true) {
+            context.set_timer(context.now.mono_ms + LOOK_EVERY_MS, Timer::InSync);
+        }
+    }
+
+    /// Runs the scheduled ISR checks.
+    pub(crate) fn in_sync_due(&mut self, context: &mut ShardContext) {
+        self.in_sync.is_timed = false;
+        for group in std::mem::take(&mut self.in_sync.groups) {
+            self.refresh_in_sync(context, group);
+        }
+    }
+
+    /// Removes a replica from the ISR until it has caught up again, because its node's process is known to be
+    /// down.
+    pub(crate) fn out_of_sync(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        if let Some(follower) = partition.in_sync.followers.get_mut(&peer) {
+            *follower = Follower::default();
+            self.refresh_in_sync(context, group);
+        }
+    }
+
+    /// Recomputes a Raft group's ISR, reports any change to shard 0, and schedules another check while a
+    /// follower lags.
+    pub(crate) fn refresh_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(Leadership::Leader { .. }) = context.driver.leadership(group) else { return };
+        let members = context.driver.progress(group);
+        let end = context.driver.last_index(group).unwrap_or_default();
+        let lag_ms = u64::try_from(context.config.replica_lag_time_max_ms).unwrap_or(0);
+        let (now_ms, own) = (context.now.mono_ms, context.node);
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        let nodes_up = &context.nodes_up;
+        let placed = &partition.members;
+        let node_of = |peer| placed.iter().find(|member| member.peer == peer).map(|member| member.node);
+        let in_sync = &mut partition.in_sync;
+        in_sync.followers.retain(|peer, _| members.iter().any(|member| member.peer == *peer));
+        let mut lags = false;
+        let mut peers = BTreeSet::new();
+        for member in &members {
+            let node = node_of(member.peer);
+            let follower = in_sync.followers.entry(member.peer).or_default();
+            let is_reached = node.is_some_and(|node| node == own || nodes_up.contains(&node));
+            if is_reached {
+                follower.look(member.matched, end, now_ms);
+            }
+            let is_recent = follower.caught_up_ms.is_some_and(|at_ms| now_ms - at_ms <= lag_ms);
+            // An unreachable follower needs rechecks only until it has dropped out of the ISR.
+            lags |= node != Some(own) && if is_reached { member.matched < end } else { is_recent };
+            if member.is_voter && (is_recent || node == Some(own)) {
+                peers.insert(member.peer);
+            }
+        }
+        let nodes = placed.iter().filter(|member| peers.contains(&member.peer)).map(|member| member.node);
+        let nodes: Arc<[NodeId]> = nodes.collect();
+        let has_changed = nodes != in_sync.nodes;
+        in_sync.nodes = nodes;
+        in_sync.voter_count = members.iter().filter(|member| member.is_voter).count();
+        if has_changed {
+            self.tell_in_sync(context, group);
+            context.changed.progressed.insert(group);
+        }
+        if lags {
+            self.watch_in_sync(context, group);
+        }
+        self.throttle_members(context, group);
+    }
+
+    fn tell_in_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let (Some(partition), Some(Leadership::Leader { term })) =
+            (context.partitions.get(&group), context.driver.leadership(group))
+        else {
+            return;
+        };
+        if group == RaftGroupId::METADATA {
+            return;
+        }
+        context.changed.leaders.push(LeaderEvent {
+            topic_id: partition.name.topic_id,
+            partition: partition.name.index,
+            term,
+            leader: context.node,
+            in_sync: Some(partition.in_sync.nodes.clone()),
+        });
+    }
+}

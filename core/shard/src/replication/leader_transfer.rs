@@ -1,0 +1,203 @@
+//! Transfers leadership at a clean shutdown and on request. `balance.rs` returns leadership to preferred
+//! replicas.
+//!
+//! The target is an in-sync voter whose node is reachable. Raft lets the target catch up and then tells it to
+//! campaign. Meanwhile the leader accepts no proposals, and produced batches wait
+//! (`clients/waiting_batches.rs`). A transfer that does not complete is aborted after an election timeout.
+//!
+//! A shutdown transfers every Raft group that this shard leads, a bounded number at a time and the metadata
+//! Raft group last. Then the shard completes its requests in flight (`stop.rs`). Raft groups with a single
+//! voter are not transferred.
+
+use chronik_net_codec::ErrorCode;
+use chronik_raft::error::ProposeError;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+
+use super::Replication;
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::message::{Call, Reply};
+
+/// Maximum number of concurrent transfers. Each completes within a few round trips and WAL writes.
+pub(super) const TRANSFERS_MAX: usize = 128;
+
+/// Maximum time that a shutdown waits for other nodes to take over leadership.
+const STOP_MS: u64 = 2_000;
+
+/// Interval at which a shutdown checks its transfers.
+const STOP_LOOK_MS: u64 = 5;
+
+/// Timeout of a requested transfer: two election timeouts.
+const ASKED_MS: u64 = 1_200;
+
+/// A requested transfer in progress.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    call: Call,
+    group: RaftGroupId,
+    to: PeerId,
+    deadline_ms: u64,
+}
+
+/// The leadership transfers in progress.
+#[derive(Debug, Default)]
+pub struct LeaderTransfers {
+    asked: Vec<Asked>,
+    /// The time at which a shutdown stops waiting for transfers.
+    stop_deadline_ms: u64,
+}
+
+impl Replication {
+    /// Handles a leadership change of a Raft group.
+    pub(crate) fn leadership_changed(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        leadership: Leadership,
+    ) {
+        self.balance_leadership_changed(context, group, leadership);
+        if let Leadership::Follower { leader, .. } = leadership {
+            let (done, rest) = std::mem::take(&mut self.transfers.asked)
+                .into_iter()
+                .partition::<Vec<_>, _>(|asked| asked.group == group);
+            self.transfers.asked = rest;
+            for asked in done {
+                let result = if asked.to == leader { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower) };
+                context.reply(asked.call, Reply::Transferred(result));
+            }
+        }
+    }
+
+    // --- on request
+
+    /// Transfers a Raft group's leadership to a node, or to its preferred replica. Replies when the target
+    /// has become leader.
+    pub(crate) fn transfer_asked(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        group: RaftGroupId,
+        to: Option<NodeId>,
+        is_full: bool,
+    ) {
+        match self.begin_asked(context, group, to, is_full) {
+            Ok(to) => {
+                let deadline_ms = context.now.mono_ms + context.limits.timing.scaled(ASKED_MS);
+                self.transfers.asked.push(Asked { call, group, to, deadline_ms });
+                context.set_timer(deadline_ms, Timer::Transfers);
+            }
+            Err(code) => context.reply(call, Reply::Transferred(Err(code))),
+        }
+    }
+
+    fn begin_asked(
+        &self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        to: Option<NodeId>,
+        is_full: bool,
+    ) -> Result<PeerId, ErrorCode> {
+        context.leading(group).map_err(|outcome| outcome.error)?;
+        if is_full {
+            return Err(ErrorCode::PreferredLeaderNotAvailable);
+        }
+        let node =
+            to.or_else(|| self.preferred(context, group)).ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
+        if node == context.node {
+            return Err(ErrorCode::ElectionNotNeeded);
+        }
+        let successor = self.successors(context, group).into_iter().find(|(successor, _)| *successor == node);
+        let (_, peer) = successor.ok_or(ErrorCode::PreferredLeaderNotAvailable)?;
+        let is_under_way = context.driver.transfer_leader(group, peer);
+        is_under_way.then_some(peer).ok_or(ErrorCode::PreferredLeaderNotAvailable)
+    }
+
+    /// Returns the preferred replica: the first one in the target assignment.
+    pub(super) fn preferred(&self, context: &ShardContext, group: RaftGroupId) -> Option<NodeId> {
+        context.placement(group)?.target().first().map(|replica| replica.node)
+    }
+
+    /// Returns the other replicas that could become leader: in-sync voters whose nodes are up, most
+    /// up-to-date first.
+    pub(super) fn successors(&self, context: &ShardContext, group: RaftGroupId) -> Vec<(NodeId, PeerId)> {
+        let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
+        let in_sync = partition.in_sync.nodes();
+        let may = |node: NodeId| {
+            node != context.node && in_sync.contains(&node) && context.nodes_up.contains(&node)
+        };
+        let voters = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
+        let mut successors: Vec<_> = voters
+            .filter_map(|member| {
+                let place = partition.members.iter().position(|placed| placed.peer == member.peer)?;
+                let node = partition.members[place].node;
+                may(node).then_some((std::cmp::Reverse(member.matched), place, node, member.peer))
+            })
+            .collect();
+        successors.sort_unstable();
+        successors.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
+    }
+
+    /// Fails the transfer requests that have timed out.
+    pub(crate) fn transfers_due(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        let (late, rest) = std::mem::take(&mut self.transfers.asked)
+            .into_iter()
+            .partition::<Vec<_>, _>(|asked| asked.deadline_ms <= now_ms);
+        self.transfers.asked = rest;
+        for asked in late {
+            context.reply(asked.call, Reply::Transferred(Err(ErrorCode::PreferredLeaderNotAvailable)));
+        }
+    }
+
+    // --- at shutdown
+
+    /// Starts the transfers of a shutdown. Returns false if there is nothing to transfer.
+    pub(crate) fn begin_stop(&mut self, context: &mut ShardContext) -> bool {
+        self.transfers.stop_deadline_ms = context.now.mono_ms + context.limits.timing.scaled(STOP_MS);
+        !self.led_with_others(context).is_empty()
+    }
+
+    /// Returns the Raft groups that a shutdown must transfer: this replica is their leader or has just won
+    /// their election, and they have other voters.
+    fn led_with_others(&self, context: &ShardContext) -> Vec<RaftGroupId> {
+        let leads = |group: &RaftGroupId| {
+            let leadership = context.driver.leadership(*group);
+            matches!(leadership, Some(Leadership::Leader { .. } | Leadership::Elected { .. }))
+        };
+        let has_others = |group: &RaftGroupId| {
+            let configuration = context.driver.configuration(*group);
+            configuration.is_some_and(|configuration| configuration.voters.len() > 1)
+        };
+        context.partitions.keys().copied().filter(|group| leads(group) && has_others(group)).collect()
+    }
+
+    /// Starts more transfers. Returns true when none is left or the deadline has passed.
+    pub(crate) fn proceed_stop(&mut self, context: &mut ShardContext) -> bool {
+        let mut led = self.led_with_others(context);
+        if led.is_empty() || context.now.mono_ms >= self.transfers.stop_deadline_ms {
+            if !led.is_empty() {
+                tracing::warn!(
+                    groups = led.len(),
+                    "no other node took over the leadership of these Raft groups in time; stopping anyway"
+                );
+            }
+            return true;
+        }
+        // Transfer the metadata Raft group last, because the other nodes need it while they learn the new
+        // partition leaders.
+        if led.len() > 1 {
+            led.retain(|group| *group != RaftGroupId::METADATA);
+        }
+        let (under_way, rest): (Vec<_>, Vec<_>) = led.into_iter().partition(|group| {
+            matches!(context.driver.may_propose(*group, 0), Err(ProposeError::Transferring))
+        });
+        for group in rest.into_iter().take(TRANSFERS_MAX.saturating_sub(under_way.len())) {
+            if let Some((_, successor)) = self.successors(context, group).first().copied() {
+                context.driver.transfer_leader(group, successor);
+            }
+        }
+        context.set_timer(context.now.mono_ms + STOP_LOOK_MS, Timer::Transfers);
+        false
+    }
+}

@@ -1,0 +1,276 @@
+//! Reassignment: a partition's leader moves the Raft configuration towards the replica assignment in the
+//! metadata (core/docs/safety.md, rule 9).
+//!
+//! ```text
+//! new assignment ─▶ learner ─▶ caught up ─▶ voter ─▶ the old replica is removed ─▶ CompletePlacement to the controller
+//! ```
+//! Changes are made one at a time, additions before removals, so that a partition never has fewer copies than
+//! before. The exception is a replica whose disk is lost: it is removed before its replacement is added. Such
+//! a replica holds no data. If it and its replacement were both voters, the loss of one more node would cost
+//! the Raft group its quorum, even with all replicas in sync.
+//!
+//! A leader that is being removed first transfers leadership, and the next leader continues the reassignment.
+//! The number of replicas that catch up concurrently is limited, as are their file reads (`catch_up.rs`), so
+//! that produce and fetch are not starved.
+//!
+//! `chronik_raft::membership` plans the steps. The controller manages the members of the metadata quorum
+//! (`controller/periodic.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core_metadata::command::Replica;
+use chronik_core_metadata::requests::Reached;
+use chronik_core_metadata::snapshot::PartitionView;
+use chronik_raft::driver::MemberChange;
+use chronik_raft::error::ProposeError;
+use chronik_raft::leadership::Leadership;
+use chronik_raft::membership::{Members, Step, next_step};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex};
+
+use super::Replication;
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::controller::ControllerRequest;
+
+/// Interval between reassignment rounds while any reassignment makes progress.
+const DRIVE_EVERY_MS: u64 = 50;
+
+/// Interval between rounds while no reassignment makes progress, for example because a learner is catching up
+/// or a node is unreachable.
+const LOOK_EVERY_MS: u64 = 200;
+
+/// Maximum number of learners that catch up concurrently across the Raft groups of one shard.
+const FILLING_MAX: usize = 4;
+
+/// Timeout of a request for a new peer id.
+const RENEWAL_MS: u32 = 5_000;
+/// Interval between requests for new peer ids, while corrupt replicas still need one.
+const RENEWAL_EVERY_MS: u64 = 5_000;
+/// Maximum number of new peer ids requested at a time.
+const RENEWALS_MAX: usize = 64;
+
+/// Interval at which a completed reassignment is reported to the controller again.
+const TELL_EVERY_MS: u64 = 2_000;
+
+/// A request for the controller, and its timeout in milliseconds.
+pub(crate) type ControllerAsk = (ControllerRequest, u32);
+
+/// One round over the Raft groups that are being reassigned.
+pub(crate) struct Round {
+    groups: BTreeSet<RaftGroupId>,
+    /// Number of learners that are catching up.
+    filling: usize,
+    /// Whether any Raft group's members changed in this round.
+    gets_on: bool,
+}
+
+/// The state of the reassignments that this shard drives.
+#[derive(Debug, Default)]
+pub struct Membership {
+    /// Raft groups led by this shard that are being reassigned.
+    groups: BTreeSet<RaftGroupId>,
+    /// When the last request about each Raft group was sent to the controller.
+    told_ms: BTreeMap<RaftGroupId, u64>,
+    is_timed: bool,
+    /// The request to send to the controller next.
+    ask: Option<ControllerAsk>,
+    /// When new peer ids for corrupt replicas may be requested again.
+    renewal_at_ms: u64,
+}
+
+impl Replication {
+    /// Starts or stops driving a Raft group's reassignment, after its assignment or leader has changed.
+    pub(crate) fn drive_membership(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
+        if !leads || self.reassignment(context, group).is_none() {
+            self.membership.groups.remove(&group);
+            self.membership.told_ms.remove(&group);
+            return;
+        }
+        self.membership.groups.insert(group);
+        self.time_membership(context, DRIVE_EVERY_MS);
+    }
+
+    fn time_membership(&mut self, context: &mut ShardContext, ms: u64) {
+        if !std::mem::replace(&mut self.membership.is_timed, true) {
+            context.set_timer(context.now.mono_ms + ms, Timer::Membership);
+        }
+    }
+
+    /// Returns the target members of a Raft group, if they differ from its Raft configuration.
+    ///
+    /// The metadata alone cannot show whether they differ. If the removal of a replica was cancelled, the
+    /// metadata lists it as an ordinary replica, although it may already have left the Raft group or be about
+    /// to leave. A leader with an outdated assignment may also have added a replica that is no longer wanted.
+    fn reassignment(&self, context: &ShardContext, group: RaftGroupId) -> Option<Vec<Replica>> {
+        let view = context.placement(group)?;
+        let target = view.target();
+        let configuration = context.driver.configuration(group)?;
+        let lacks = |replica: &Replica| !configuration.get_voters().contains(&replica.peer.0);
+        let differs = view.is_reassigning()
+            || target.iter().any(lacks)
+            || !configuration.get_learners().is_empty()
+            || context.driver.is_changing_members(group);
+        differs.then_some(target)
+    }
+
+    /// Starts a round over the Raft groups that are being reassigned.
+    pub(crate) fn begin_round(&mut self, context: &ShardContext) -> Round {
+        self.membership.is_timed = false;
+        let groups = self.membership.groups.clone();
+        let filling = groups.iter().map(|group| self.filling(context, *group)).sum();
+        Round { groups, filling, gets_on: false }
+    }
+
+    /// Takes the next reassignment step for the remaining Raft groups of the round. Returns early with a
+    /// request for the controller, after which the caller calls this again. Returns `None` at the end of the
+    /// round.
+    pub(crate) fn proceed_round(
+        &mut self,
+        context: &mut ShardContext,
+        round: &mut Round,
+    ) -> Option<ControllerAsk> {
+        while let Some(group) = round.groups.pop_first() {
+            match self.reassignment(context, group) {
+                Some(target) => self.drive_group(context, group, &target, round),
+                None => self.drive_membership(context, group),
+            }
+            if let Some(ask) = self.membership.ask.take() {
+                return Some(ask);
+            }
+        }
+        if !self.membership.groups.is_empty() {
+            self.time_membership(context, if round.gets_on { DRIVE_EVERY_MS } else { LOOK_EVERY_MS });
+        }
+        None
+    }
+
+    /// Returns controller requests that give the corrupt replicas on this shard new peer ids. This applies
+    /// only to partitions that have other replicas. A replica that lost part of its log must neither vote nor
+    /// acknowledge under its old id (core/docs/safety.md, rule 8).
+    pub(crate) fn renew_damaged(&mut self, context: &ShardContext) -> Vec<ControllerAsk> {
+        let now_ms = context.now.mono_ms;
+        if context.damaged.is_empty() || now_ms < self.membership.renewal_at_ms {
+            return Vec::new();
+        }
+        self.membership.renewal_at_ms = now_ms + RENEWAL_EVERY_MS;
+        let mut asks = Vec::new();
+        for topic in context.snapshot.topics.values() {
+            for (number, view) in (0i32..).zip(&topic.partitions) {
+                if !context.damaged.contains_key(&view.group) || view.target().len() < 2 {
+                    continue;
+                }
+                if let Some(peer) = context.own_replica(view) {
+                    let replica = Replica { node: context.node, peer };
+                    let request =
+                        ControllerRequest::RenewReplica { topic: topic.id, partition: number, replica };
+                    asks.push((request, RENEWAL_MS));
+                }
+            }
+        }
+        asks.truncate(RENEWALS_MAX);
+        asks
+    }
+
+    /// Returns the number of a Raft group's learners that are catching up. A learner on an unreachable node
+    /// is not counted, because it costs nothing and must not delay others.
+    fn filling(&self, context: &ShardContext, group: RaftGroupId) -> usize {
+        let Some(configuration) = context.driver.configuration(group) else { return 0 };
+        let learners = configuration.get_learners().iter().copied().map(PeerId);
+        learners.filter(|learner| context.reachable(group, *learner).is_some()).count()
+    }
+
+    /// Takes the next reassignment step for a Raft group.
+    fn drive_group(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        target: &[Replica],
+        round: &mut Round,
+    ) {
+        let (Some(configuration), Some(state), Some(partition)) = (
+            context.driver.configuration(group),
+            context.driver.state(group),
+            context.partitions.get(&group),
+        ) else {
+            return;
+        };
+        let peers: Vec<PeerId> = target.iter().map(|replica| replica.peer).collect();
+        let members = Members {
+            own: state.peer,
+            replaced: &partition.gone,
+            is_caught_up: |peer| context.driver.is_caught_up(group, peer),
+            may_be_filled: |peer| round.filling < FILLING_MAX && context.reachable(group, peer).is_some(),
+        };
+        let is_to_change = context.placement(group).is_some_and(PartitionView::is_reassigning);
+        match next_step(configuration, &peers, &members) {
+            Step::Wait => {}
+            // A reassignment is reported as complete only once.
+            Step::Reached if !is_to_change => {}
+            // Keep the voter: it was added by a newer assignment that this leader does not know yet.
+            Step::Change(MemberChange::Remove(peer))
+                if !is_to_change && configuration.get_voters().contains(&peer.0) => {}
+            // The assignment lists a replica that is not in the Raft group. Either its removal was cancelled
+            // too late, or this leader has not yet learned that the removal is permanent. The controller
+            // decides which. In the first case the replica restarts under a new peer id, through an ordinary
+            // reassignment.
+            Step::Change(MemberChange::AddLearner(peer)) if !is_to_change => {
+                self.ask_for_return(context, group, peer)
+            }
+            // A membership change for an earlier assignment is still pending. Wait for it, because it may add
+            // a member that must then be removed.
+            Step::Reached if context.driver.is_changing_members(group) => {}
+            Step::Change(change) => match context.driver.change_member(group, change) {
+                Ok(_) => {
+                    tracing::info!(group = group.0, ?change, "changing the replicas of a partition");
+                    round.filling += usize::from(matches!(change, MemberChange::AddLearner(_)));
+                    round.gets_on = true;
+                }
+                Err(ProposeError::NotLeader) => self.drive_membership(context, group),
+                Err(error) => {
+                    tracing::debug!(group = group.0, ?change, %error, "the replicas of a partition cannot be changed now")
+                }
+            },
+            Step::Reached => self.tell_reached(context, group, target),
+        }
+    }
+
+    /// Rate-limits controller requests about a Raft group. Returns whether one may be sent now.
+    fn may_tell(&mut self, context: &mut ShardContext, group: RaftGroupId) -> bool {
+        let now_ms = context.now.mono_ms;
+        let told_ms = self.membership.told_ms.get(&group);
+        let may = told_ms.is_none_or(|at_ms| now_ms >= at_ms + TELL_EVERY_MS);
+        if may {
+            self.membership.told_ms.insert(group, now_ms);
+        }
+        may
+    }
+
+    fn ask_for_return(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+        let Some(node) = context.node_of(group, peer) else { return };
+        let Some(name) = context.partitions.get(&group).map(|partition| partition.name.clone()) else {
+            return;
+        };
+        if self.may_tell(context, group) {
+            let (topic, partition, replica) = (name.topic_id, name.index, Replica { node, peer });
+            let request = ControllerRequest::RenewReplica { topic, partition, replica };
+            self.membership.ask = Some((request, RENEWAL_MS));
+        }
+    }
+
+    fn tell_reached(&mut self, context: &mut ShardContext, group: RaftGroupId, target: &[Replica]) {
+        if !self.may_tell(context, group) {
+            return;
+        }
+        // A replica that joins later starts with these members as its configuration, and skips the
+        // configuration entries up to this index.
+        let index = context.driver.state(group).map_or(RaftIndex(0), |state| state.configuration_index);
+        let going = context.placement(group).map(|view| view.removing.to_vec());
+        let Some(name) = context.partitions.get(&group).map(|partition| &partition.name) else { return };
+        let (topic, partition) = (name.topic_id, name.index);
+        let reached = Reached { replicas: target.to_vec(), index, going };
+        let request = ControllerRequest::CompletePlacement { topic, partition, reached };
+        let timeout_ms = u32::try_from(TELL_EVERY_MS).unwrap_or(u32::MAX);
+        self.membership.ask = Some((request, timeout_ms));
+    }
+}

@@ -1,0 +1,263 @@
+//! Sends and receives the Raft messages exchanged with other nodes.
+//!
+//! Runs on every shard. The runtime (`runtime/links/`) transports [`PeerOut`]s. It does not retry a lost
+//! message; Raft sends another. A peer id is mapped to a node through the partition's members: the assigned
+//! replicas, plus those that have sent messages to this replica.
+//!
+//! Invariants: nothing is sent to a node whose peer connection is down, because it could wait in a queue
+//! indefinitely. Nothing is sent to a replica that a newer one on the same node has replaced. A peer id is
+//! never mapped to two nodes.
+
+use std::collections::VecDeque;
+
+use chronik_core_metadata::command::Replica;
+use chronik_raft::driver::{Outgoing, Room, entry_bytes};
+use chronik_raft::eraftpb::{Message, MessageType};
+use chronik_raft::error::StepError;
+use chronik_wal::frame::BATCH_HEADER;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+
+use super::Replication;
+use crate::context::ShardContext;
+use crate::message::{PeerMessage, PeerOut};
+use crate::metrics::limits::Limit;
+
+/// Maximum number of members remembered per Raft group, including those learned from messages. No replica
+/// assignment has this many.
+const MEMBERS_MAX: usize = 32;
+
+/// Maximum number of messages kept for Raft groups that this node does not know yet. Enough for a few
+/// thousand topics created at once.
+const EARLY_MAX: usize = 16_384;
+
+/// Messages for Raft groups that are not known yet.
+pub(crate) type EarlyMessages = VecDeque<(NodeId, RaftGroupId, Message)>;
+
+impl Replication {
+    /// Returns whether the Raft group is not in the local metadata yet.
+    ///
+    /// The active controller's node is the first to apply the entry that creates a Raft group, so its vote
+    /// requests may arrive before this node learns that the entry is committed. If those messages were
+    /// dropped, the first election would have to wait for a timeout.
+    pub(crate) fn is_to_come(&self, context: &ShardContext, group: RaftGroupId) -> bool {
+        group > self.newest_group && !context.driver.contains(group)
+    }
+
+    /// Handles an incoming Raft message.
+    pub(crate) fn step(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        group: RaftGroupId,
+        message: Message,
+    ) {
+        let peer = PeerId(message.from);
+        if !is_replica_on(context, group, peer, from) {
+            return tracing::debug!(
+                group = group.0,
+                peer = peer.0,
+                node = from.0,
+                "dropped a Raft message from a node that does not host the sending replica"
+            );
+        }
+        context.follower_heard(group);
+        let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
+        let taken = match group {
+            RaftGroupId::METADATA => context.driver.step(peer, group, message),
+            _ => {
+                let throttled = self.takes_throttled(context, group, &message);
+                let room = match throttled {
+                    Some(false) => Room { bytes: 0, takes_one: false },
+                    _ => room_for(context, &message),
+                };
+                let before = context.driver.taken_bytes();
+                let taken = context.driver.step_within(peer, group, message, room);
+                context.space.take((context.driver.taken_bytes() - before) as u64);
+                if throttled.is_some() {
+                    context.driver.hold_leader(group, true);
+                }
+                taken
+            }
+        };
+        self.throttled_heard(context, group, peer);
+        if let (Err(StepError::PastEnd), Some(commit)) = (taken, commit) {
+            report_outdated(context, from, group, commit);
+        }
+        if let Err(error) = taken {
+            tracing::debug!(group = group.0, node = from.0, %error, "a message of a peer is dropped");
+        }
+    }
+
+    /// Keeps a message for a Raft group that is not known yet. If memory is short, drops its entries, which
+    /// the leader sends again.
+    pub(crate) fn keep_early(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        group: RaftGroupId,
+        mut message: Message,
+    ) {
+        if self.early.len() >= EARLY_MAX {
+            context.limit_hit(Limit::EarlyRaftMessages, 1);
+            let oldest = self.early.pop_front();
+            context.memory.early_bytes -= oldest.map_or(0, |(_, _, message)| message_bytes(&message));
+        }
+        let bytes = message_bytes(&message);
+        if bytes > context.room_to_follow(bytes).bytes {
+            message.entries.clear();
+        }
+        context.memory.early_bytes += message_bytes(&message);
+        self.early.push_back((from, group, message));
+    }
+
+    /// Called when the metadata contains all Raft groups up to `newest`. Returns the messages that arrived
+    /// early.
+    pub(crate) fn take_early(&mut self, context: &mut ShardContext, newest: RaftGroupId) -> EarlyMessages {
+        self.newest_group = self.newest_group.max(newest);
+        context.memory.early_bytes = 0;
+        std::mem::take(&mut self.early)
+    }
+
+    /// Handles a node becoming reachable.
+    pub(crate) fn node_up(&mut self, context: &mut ShardContext, node: NodeId) {
+        context.nodes_up.insert(node);
+        self.node_changed(context, node, true);
+        for (group, peer) in context.replicas_on(node) {
+            if context.reachable(group, peer).is_some() {
+                context.driver.peer_found(group, peer);
+            }
+            self.watch_in_sync(context, group);
+        }
+    }
+
+    /// Handles a node becoming unreachable. The Raft groups that it led hold elections, with the replicas
+    /// campaigning in staggered order.
+    pub(crate) fn node_down(&mut self, context: &mut ShardContext, node: NodeId, refused: bool) {
+        for (group, _) in context.replicas_on(node) {
+            // Refresh the ISR before marking the node as down. Quiescent Raft groups are not checked
+            // regularly, so this records that their replicas on that node were caught up until now.
+            self.refresh_in_sync(context, group);
+        }
+        context.nodes_up.remove(&node);
+        context.older_nodes.remove(&node);
+        self.node_changed(context, node, false);
+        for (group, peer) in context.replicas_on(node) {
+            let Some(partition) = context.partitions.get(&group) else { continue };
+            let others = partition.members.iter().filter(|member| member.node != node);
+            let rank = others.take_while(|member| member.node != context.node).count();
+            context.driver.peer_lost(group, peer, rank, refused);
+            match refused {
+                true => self.out_of_sync(context, group, peer),
+                false => self.watch_in_sync(context, group),
+            }
+        }
+    }
+
+    /// Sends Raft's outgoing messages.
+    pub(crate) fn send_out(
+        &mut self,
+        context: &mut ShardContext,
+        messages: Vec<Outgoing>,
+        heartbeats: Vec<Outgoing>,
+    ) {
+        for Outgoing { to, group, message } in messages {
+            match context.reachable(group, to) {
+                Some(node) => {
+                    self.throttled_sent(context, group, to, &message);
+                    context.out.peer.push(PeerOut { node, message: PeerMessage::Raft { group, message } });
+                }
+                None => context.not_sent(group, to, message.get_msg_type()),
+            }
+        }
+        let mut by_node: Vec<(NodeId, Vec<(RaftGroupId, Message)>)> = Vec::new();
+        for Outgoing { to, group, message } in heartbeats {
+            let Some(node) = context.reachable(group, to) else { continue };
+            match by_node.iter_mut().find(|(other, _)| *other == node) {
+                Some((_, list)) => list.push((group, message)),
+                None => by_node.push((node, vec![(group, message)])),
+            }
+        }
+        for (node, list) in by_node {
+            context.out.peer.push(PeerOut { node, message: PeerMessage::Heartbeats(list) });
+        }
+    }
+}
+
+/// Returns how much of an append may be accepted. Entries that are not batches, such as those that move the
+/// log start, are accepted even if disk space is low.
+fn room_for(context: &ShardContext, message: &Message) -> Room {
+    let room = context.room_to_follow(message_bytes(message));
+    if !context.space.is_low() {
+        return room;
+    }
+    let small = message.entries.iter().take_while(|entry| entry.data.len() < BATCH_HEADER);
+    Room { bytes: room.bytes.max(small.map(|entry| entry_bytes(entry) as u64).sum()), ..room }
+}
+
+/// Reports that the data directory is an outdated copy (core/docs/safety.md, rule 8). The commit index in a
+/// heartbeat covers only entries that this replica has acknowledged, and those entries were durable. If the
+/// local log ends before that index, the data directory must be an older copy, and it may have lost votes
+/// too.
+fn report_outdated(context: &mut ShardContext, leader: NodeId, group: RaftGroupId, commit: u64) {
+    let Some(partition) = context.partitions.get(&group).filter(|_| !is_planted(Bug::OutdatedDataIgnored))
+    else {
+        return;
+    };
+    let (name, last) = (&partition.name, context.driver.last_index(group).unwrap_or_default());
+    context.out.outdated.get_or_insert(format!(
+        "node {leader} reports that this node had acknowledged entry {commit} of {}-{}, but the log here ends at \
+         entry {last}",
+        name.topic, name.index
+    ));
+}
+
+/// Returns whether `node` may send messages as replica `peer`. A replica that is not in the assignment is
+/// accepted, because the local assignment may be older or newer than the sender's.
+fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, node: NodeId) -> bool {
+    let Some(partition) = context.partitions.get_mut(&group) else { return true };
+    if let Some(member) = partition.members.iter().find(|member| member.peer == peer) {
+        return member.node == node;
+    }
+    if partition.members.len() >= MEMBERS_MAX {
+        let view = context.snapshot.partition(&partition.name.topic_id, partition.name.index);
+        // The metadata Raft group belongs to no topic, so it has no partition view. Its member list is reset
+        // when its replica assignment next changes.
+        let Some(view) = view.filter(|view| (1..MEMBERS_MAX).contains(&view.replicas.len())) else {
+            return false;
+        };
+        partition.members.retain(|member| view.replicas.contains(member));
+    }
+    partition.members.push(Replica { node, peer });
+    true
+}
+
+/// Returns the assigned replicas that have a newer replica on the same node. Peer ids only increase and a
+/// node has one data directory, so the older replica was lost with the node's previous directory or log
+/// (core/docs/safety.md, rule 8).
+pub(crate) fn gone_among(placed: &[Replica]) -> Vec<PeerId> {
+    let is_newer = |other: &Replica, one: &Replica| other.node == one.node && other.peer > one.peer;
+    let gone = placed.iter().filter(|one| placed.iter().any(|other| is_newer(other, one)));
+    gone.map(|replica| replica.peer).collect()
+}
+
+/// Returns the memory used by the entries of an append, in bytes.
+fn message_bytes(message: &Message) -> u64 {
+    message.entries.iter().map(|entry| entry_bytes(entry) as u64).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_is_gone_when_its_node_has_a_newer_one() {
+        let on = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
+        let placed = [on(1, 1), on(2, 2), on(4, 3), on(3, 3), on(9, 7)];
+        assert_eq!(
+            gone_among(&placed),
+            [PeerId(3)],
+            "only peer 3 has a newer replica on its own node; peer 9 is on another node"
+        );
+    }
+}

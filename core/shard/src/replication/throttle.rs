@@ -1,0 +1,397 @@
+//! Throttles replicas that are catching up. `leader.replication.throttled.rate` and
+//! `follower.replication.throttled.rate` give bytes per second for the whole node, and apply to the replicas
+//! listed in the topics' `….replication.throttled.replicas`. Each rate has a [`Budget`], to which the
+//! transferred bytes are charged.
+//!
+//! ```text
+//! leader:    throttled member ─▶ paced by Raft's driver ─▶ needs entries ─▶ queued ─▶ budget available ─▶ one append is sent and charged
+//! follower:  an append arrives ─▶ charged ─▶ its leader is paused ─▶ budget available ─▶ the leader may send the next
+//! ```
+//! **Only an out-of-sync replica is throttled, and only while a quorum is in sync without it**, so no
+//! acknowledgement ever waits for the budget. The final append of a catch-up is never throttled, nor are
+//! heartbeats, votes and snapshots (a few KiB). The leader uses its own ISR; a follower uses the ISR in the
+//! metadata snapshot.
+//!
+//! One append of any size may pass whenever the budget is not overdrawn. The next append waits for the time
+//! that those bytes take at the configured rate. The rate therefore holds on average, and even the smallest
+//! rate makes progress.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use chronik_core_config::throttled::ThrottledReplicas;
+use chronik_core_metadata::snapshot::PartitionView;
+use chronik_raft::driver::MemberProgress;
+use chronik_raft::eraftpb::{Message, MessageType};
+use chronik_wal::types::{PeerId, RaftGroupId};
+
+use super::Replication;
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::partition::Partition;
+
+/// Bytes charged in advance for an append: the maximum size of an append with several entries. The charge is
+/// corrected when the append is sent.
+const APPEND_BYTES: u64 = 1 << 20;
+
+/// Interval at which paused leaders are resumed. They are resumed one at a time, because the first append
+/// that arrives uses up the budget that they all share.
+const NEXT_LEADER_MS: u64 = 5;
+
+/// A rate limit on bytes, shared by the shards of a node.
+#[derive(Debug, Default)]
+pub struct Budget {
+    /// The time at which all bytes charged so far would have been transferred at the configured rate
+    /// (monotonic µs).
+    paid_at_us: AtomicU64,
+}
+
+impl Budget {
+    /// Returns whether more bytes may pass now.
+    #[must_use]
+    pub fn is_free(&self, now_ms: u64) -> bool {
+        self.free_at_ms() <= now_ms
+    }
+
+    /// Returns when more bytes may pass.
+    #[must_use]
+    pub fn free_at_ms(&self) -> u64 {
+        self.paid_at_us.load(Ordering::Relaxed).div_ceil(1_000)
+    }
+
+    /// Charges `bytes` at `rate` bytes per second.
+    pub fn charge(&self, bytes: u64, rate: u64, now_ms: u64) {
+        let owed = |paid_at_us: u64| paid_at_us.max(now_ms * 1_000).saturating_add(cost_us(bytes, rate));
+        self.change(owed);
+    }
+
+    /// Refunds `bytes` that were charged but not transferred.
+    pub fn refund(&self, bytes: u64, rate: u64) {
+        self.change(|paid_at_us| paid_at_us.saturating_sub(cost_us(bytes, rate)));
+    }
+
+    /// Clears the outstanding charges. Called when the rate changes, because they were computed with the old
+    /// rate.
+    pub fn forget(&self) {
+        self.paid_at_us.store(0, Ordering::Relaxed);
+    }
+
+    fn change(&self, change: impl Fn(u64) -> u64) {
+        let changed = |paid_at_us| Some(change(paid_at_us));
+        // The closure always returns `Some`, so this cannot fail.
+        let _ = self.paid_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed);
+    }
+}
+
+/// Returns the time that `bytes` take at `rate`, in microseconds. A rate of 0 is treated as the smallest
+/// possible rate; the wait ends when the rate is changed.
+fn cost_us(bytes: u64, rate: u64) -> u64 {
+    bytes.saturating_mul(1_000_000) / rate.max(1)
+}
+
+/// The budgets of a node.
+#[derive(Debug, Default)]
+pub struct Budgets {
+    /// The budget for bytes sent as a leader.
+    sent: Budget,
+    /// The budget for bytes received as a follower.
+    taken: Budget,
+}
+
+/// The leader's state for a throttled member.
+#[derive(Clone, Copy, Debug, Default)]
+struct Feeding {
+    /// Bytes charged in advance for the next append.
+    paid_bytes: u64,
+    is_queued: bool,
+}
+
+/// The throttling state of a shard.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    budgets: Arc<Budgets>,
+    /// The throttled members of the Raft groups that this shard leads.
+    members: BTreeMap<(RaftGroupId, PeerId), Feeding>,
+    /// The throttled members that wait for an append.
+    queue: VecDeque<(RaftGroupId, PeerId)>,
+    /// Raft groups whose leaders on other nodes are paused.
+    held: VecDeque<RaftGroupId>,
+    timed_for_ms: Option<u64>,
+}
+
+impl Throttle {
+    /// Creates the state with nothing throttled.
+    #[must_use]
+    pub fn new(budgets: Arc<Budgets>) -> Self {
+        Self { budgets, ..Self::default() }
+    }
+}
+
+impl Replication {
+    /// Recomputes the throttled members of a Raft group that this shard leads, after its members, ISR or
+    /// configuration changed.
+    pub(crate) fn throttle_members(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if context.config.leader_replication_throttled_rate.is_none() && self.throttle.members.is_empty() {
+            return;
+        }
+        let throttled = self.throttled_members(context, group);
+        let known = self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
+        let known: Vec<PeerId> = known.map(|((_, peer), _)| *peer).collect();
+        for peer in known.iter().filter(|peer| !throttled.contains(peer)) {
+            self.throttle.members.remove(&(group, *peer));
+            context.driver.set_paced(group, *peer, false);
+        }
+        for peer in throttled.iter().filter(|peer| !known.contains(peer)) {
+            self.throttle.members.insert((group, *peer), Feeding::default());
+            context.driver.set_paced(group, *peer, true);
+            self.throttled_heard(context, group, *peer);
+        }
+    }
+
+    fn throttled_members(&self, context: &ShardContext, group: RaftGroupId) -> Vec<PeerId> {
+        let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
+        if context.config.leader_replication_throttled_rate.is_none()
+            || !self.is_named(context, partition, &partition.config.leader_throttled)
+        {
+            return Vec::new();
+        }
+        let in_sync = partition.in_sync.nodes();
+        let has_quorum = in_sync.len() > context.voter_count(group) / 2;
+        let is_in_sync = |member: &MemberProgress| {
+            member.is_voter && context.node_of(group, member.peer).is_some_and(|node| in_sync.contains(&node))
+        };
+        let is_throttled = |member: &MemberProgress| match member.is_voter {
+            true => has_quorum && !is_in_sync(member),
+            false => true,
+        };
+        let own = context.driver.state(group).map(|state| state.peer);
+        let members = context.driver.progress(group).into_iter().filter(is_throttled);
+        members.map(|member| member.peer).filter(|peer| Some(*peer) != own).collect()
+    }
+
+    /// Returns whether `replicas` includes this node's replica of the partition.
+    fn is_named(&self, context: &ShardContext, partition: &Partition, replicas: &ThrottledReplicas) -> bool {
+        replicas.covers(partition.name.index, context.node)
+    }
+
+    /// Stops throttling a Raft group's members, because this replica lost leadership or was removed.
+    pub(crate) fn throttle_ends(&mut self, _context: &mut ShardContext, group: RaftGroupId) {
+        self.throttle.members.retain(|(other, _), _| *other != group);
+    }
+
+    /// Handles a response from a member of a Raft group that this shard leads.
+    pub(crate) fn throttled_heard(&mut self, context: &mut ShardContext, group: RaftGroupId, peer: PeerId) {
+        let Some(feeding) = self.throttle.members.get_mut(&(group, peer)) else { return };
+        if !feeding.is_queued && context.driver.is_hungry(group, peer) {
+            feeding.is_queued = true;
+            self.throttle.queue.push_back((group, peer));
+            self.feed_throttled(context);
+        }
+    }
+
+    /// Sends appends to the waiting members in round-robin order, while the budget allows.
+    fn feed_throttled(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        while let Some((group, peer)) = self.throttle.queue.front().copied() {
+            let rate = context.config.leader_replication_throttled_rate;
+            let budget = &self.throttle.budgets.sent;
+            let free_at_ms = budget.free_at_ms();
+            if rate.is_some() && free_at_ms > now_ms {
+                return self.time_throttle(context, free_at_ms);
+            }
+            self.throttle.queue.pop_front();
+            let Some(feeding) = self.throttle.members.get_mut(&(group, peer)) else { continue };
+            feeding.is_queued = false;
+            if !context.driver.is_hungry(group, peer) {
+                continue;
+            }
+            if let Some(rate) = rate {
+                // Refund the advance charge of an append that was never sent.
+                budget.refund(feeding.paid_bytes, rate);
+                budget.charge(APPEND_BYTES, rate, now_ms);
+                feeding.paid_bytes = APPEND_BYTES;
+            }
+            context.driver.feed(group, peer);
+        }
+    }
+
+    /// Charges the actual size of an append that is sent to a throttled member.
+    pub(crate) fn throttled_sent(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        to: PeerId,
+        message: &Message,
+    ) {
+        let Some(feeding) = self.throttle.members.get_mut(&(group, to)) else { return };
+        let (Some(rate), bytes) = (context.config.leader_replication_throttled_rate, payload_bytes(message))
+        else {
+            return;
+        };
+        if bytes > 0 {
+            let budget = &self.throttle.budgets.sent;
+            budget.refund(std::mem::take(&mut feeding.paid_bytes), rate);
+            budget.charge(bytes, rate, context.now.mono_ms);
+            // The append is usually smaller than the advance charge, so other members may proceed sooner.
+            self.feed_throttled(context);
+        }
+    }
+
+    /// Returns whether an append from a leader on another node may be accepted now, or `None` if it is not
+    /// throttled. An accepted append is charged, and the caller must pause the leader
+    /// ([`chronik_raft::Driver::hold_leader`]).
+    pub(crate) fn takes_throttled(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        message: &Message,
+    ) -> Option<bool> {
+        let rate = context.config.follower_replication_throttled_rate?;
+        let bytes = payload_bytes(message);
+        if bytes == 0 || !self.follows_throttled(context, group) {
+            return None;
+        }
+        if message.entries.last().is_some_and(|entry| entry.index >= message.commit) {
+            // This append brings the replica up to the commit index, so do not throttle it. The replica may
+            // already have been promoted to a voter that commits depend on, and the promotion may be among
+            // these very entries.
+            self.throttle.held.retain(|other| *other != group);
+            context.driver.hold_leader(group, false);
+            return None;
+        }
+        let budget = &self.throttle.budgets.taken;
+        let is_free = budget.is_free(context.now.mono_ms);
+        if is_free {
+            budget.charge(bytes, rate, context.now.mono_ms);
+        }
+        let free_at_ms = budget.free_at_ms();
+        if !self.throttle.held.contains(&group) {
+            self.throttle.held.push_back(group);
+        }
+        self.time_throttle(context, free_at_ms);
+        Some(is_free)
+    }
+
+    /// Resumes the paused leaders of Raft groups that need this replica for their quorum. Called when an ISR
+    /// may have changed.
+    pub(crate) fn free_needed_leaders(&mut self, context: &mut ShardContext) {
+        for _ in 0..self.throttle.held.len() {
+            let Some(group) = self.throttle.held.pop_front() else { return };
+            match self.follows_throttled(context, group) {
+                true => self.throttle.held.push_back(group),
+                false => context.driver.hold_leader(group, false),
+            }
+        }
+    }
+
+    fn follows_throttled(&self, context: &ShardContext, group: RaftGroupId) -> bool {
+        let Some(partition) = context.partitions.get(&group) else { return false };
+        if !self.is_named(context, partition, &partition.config.follower_throttled) {
+            return false;
+        }
+        let (Some(configuration), Some(state)) =
+            (context.driver.configuration(group), context.driver.state(group))
+        else {
+            return false;
+        };
+        if !configuration.get_voters().contains(&state.peer.0) {
+            return true;
+        }
+        let is_spare = |view: &PartitionView| {
+            !view.in_sync.contains(&context.node) && view.in_sync.len() > configuration.get_voters().len() / 2
+        };
+        context.placement(group).is_some_and(is_spare)
+    }
+
+    fn time_throttle(&mut self, context: &mut ShardContext, at_ms: u64) {
+        let at_ms = at_ms.max(context.now.mono_ms);
+        match self.throttle.timed_for_ms {
+            Some(before_ms) if before_ms <= at_ms => return,
+            Some(before_ms) => context.timers.remove(&(before_ms, Timer::Throttle)),
+            None => true,
+        };
+        self.throttle.timed_for_ms = Some(at_ms);
+        context.set_timer(at_ms, Timer::Throttle);
+    }
+
+    /// Resumes the members and leaders whose wait for the budget is over.
+    pub(crate) fn throttle_due(&mut self, context: &mut ShardContext) {
+        self.throttle.timed_for_ms = None;
+        self.feed_throttled(context);
+        self.let_leaders_go_on(context);
+    }
+
+    fn let_leaders_go_on(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        while !self.throttle.held.is_empty() {
+            let is_throttled = context.config.follower_replication_throttled_rate.is_some();
+            let free_at_ms = self.throttle.budgets.taken.free_at_ms();
+            if is_throttled && free_at_ms > now_ms {
+                return self.time_throttle(context, free_at_ms);
+            }
+            let Some(group) = self.throttle.held.pop_front() else { return };
+            context.driver.hold_leader(group, false);
+            if is_throttled && !self.throttle.held.is_empty() {
+                return self.time_throttle(context, now_ms + NEXT_LEADER_MS);
+            }
+        }
+    }
+
+    /// Applies changed or removed throttle rates.
+    pub(crate) fn throttle_changed(&mut self, context: &mut ShardContext) {
+        self.throttle.budgets.sent.forget();
+        self.throttle.budgets.taken.forget();
+        let led: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
+        led.into_iter().for_each(|group| self.throttle_members(context, group));
+        self.throttle_due(context);
+    }
+}
+
+fn payload_bytes(message: &Message) -> u64 {
+    match message.get_msg_type() {
+        MessageType::MsgAppend => message.entries.iter().map(|entry| entry.data.len() as u64).sum(),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_run_throughput_equals_the_rate_for_any_append_size() {
+        for (bytes, rate) in [(1 << 20, 10_000), (1_000, 100_000), (1 << 20, 50_000_000), (7, 1)] {
+            let budget = Budget::default();
+            let (mut now_ms, start_ms, mut passed) = (5_000, 5_000, 0);
+            for _ in 0..100 {
+                now_ms = budget.free_at_ms().max(now_ms);
+                assert!(budget.is_free(now_ms));
+                budget.charge(bytes, rate, now_ms);
+                passed += bytes;
+            }
+            let took_ms = budget.free_at_ms() - start_ms;
+            let ideal_ms = passed * 1_000 / rate;
+            assert!(
+                (ideal_ms..=ideal_ms + 200).contains(&took_ms),
+                "appends of {bytes} bytes at {rate} bytes/s took {took_ms} ms, expected {ideal_ms} ms"
+            );
+        }
+    }
+
+    #[test]
+    fn unsent_bytes_are_refunded_and_idle_time_is_not_saved() {
+        let budget = Budget::default();
+        budget.charge(1_000, 1_000, 10_000);
+        assert_eq!(budget.free_at_ms(), 11_000);
+        budget.refund(1_000, 1_000);
+        assert!(budget.is_free(10_000));
+        budget.charge(1_000, 1_000, 60_000);
+        budget.charge(1_000, 1_000, 60_000);
+        assert_eq!(budget.free_at_ms(), 62_000, "the idle minute gives no credit");
+        budget.charge(1, 0, 62_000);
+        assert!(budget.is_free(63_000), "one byte is charged at the smallest rate");
+        budget.forget();
+        assert!(budget.is_free(0));
+    }
+}

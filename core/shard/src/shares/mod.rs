@@ -1,0 +1,210 @@
+//! Share groups on the shard that leads their partitions: tracks which member has acquired which records, and
+//! the requests that wait for records.
+//!
+//! A *window* is the delivery state of one share group in one partition. A request modifies its windows
+//! immediately. Its response waits until the share coordinators have committed the resulting state
+//! (core/docs/safety.md, rule 32). Each window has at most one write in flight, and that write includes all
+//! earlier changes. A fetch and the acknowledgements in the same request therefore cost one write. A failed
+//! write is retried, never rolled back.
+//!
+//! `message` defines the requests from connections, `requests` serves them, `state` persists a window through
+//! its coordinator, and `reading` reads records from the partition log.
+
+mod message;
+mod reading;
+mod requests;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::partition::FileDone;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+pub use self::message::{Budget, ShareFigures, ShareItem, ShareRequest, ShareSlice, Wish};
+use chronik_core_coordinator::Name;
+use chronik_core_coordinator::share::{Operation, ShareMessage};
+use chronik_core_metadata::names::SHARE_STATE;
+
+use self::requests::Pending;
+use self::state::SharedPartition;
+use super::context::ShardContext;
+use super::message::PeerMessage;
+
+/// Maximum number of windows per shard. An idle window takes a few hundred bytes.
+const WINDOWS_MAX: usize = 100_000;
+/// Maximum number of windows that cache a chunk of a partition's files for their next fetches.
+const PIECES_MAX: usize = 64;
+
+/// The share groups of one shard.
+#[derive(Default)]
+pub(super) struct ShareLeaders {
+    /// The windows, by a number that is never reused. Timers, jobs and requests refer to a window by this
+    /// number.
+    partitions: BTreeMap<u64, SharedPartition>,
+    numbers: BTreeMap<(RaftGroupId, Name), u64>,
+    pending: BTreeMap<u64, Pending>,
+    /// Windows that have pending work in this step.
+    busy: BTreeSet<u64>,
+    /// Windows that cache a chunk read from files, most recent last.
+    with_piece: VecDeque<u64>,
+    figures: ShareFigures,
+}
+
+impl ShareLeaders {
+    /// Returns the number of a share group's window in a partition that this shard leads. Opens the window if
+    /// needed, which requests its state from the coordinator.
+    fn open(
+        &mut self,
+        context: &mut ShardContext,
+        partition: RaftGroupId,
+        group: &Name,
+    ) -> Result<u64, ErrorCode> {
+        let key = (partition, group.clone());
+        if let Some(number) = self.numbers.get(&key).copied() {
+            if self.partitions[&number].is_led(context) {
+                return Ok(number);
+            }
+            self.close(context, number, ErrorCode::NotLeaderOrFollower);
+        }
+        if !context.serves() || self.partitions.len() >= WINDOWS_MAX {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        let number = context.number();
+        self.partitions.insert(number, SharedPartition::open(context, number, partition, group)?);
+        self.numbers.insert(key, number);
+        Ok(number)
+    }
+
+    /// Closes a window, and fails the requests that wait for it with `error`.
+    fn close(&mut self, context: &mut ShardContext, number: u64, error: ErrorCode) {
+        let Some(shared) = self.partitions.remove(&number) else { return };
+        self.numbers.remove(&(shared.partition, shared.key.group.clone()));
+        shared.waiting.iter().for_each(|request| self.window_is_gone(context, *request, &shared, error));
+    }
+
+    /// Called when a partition has new records, a new log start or a new leader, or was removed.
+    pub(super) fn partition_touched(&mut self, partition: RaftGroupId) {
+        if !self.numbers.is_empty() {
+            let from = self.numbers.range((partition, Name::default())..);
+            self.busy.extend(from.take_while(|((of, _), _)| *of == partition).map(|(_, number)| *number));
+        }
+    }
+
+    /// Closes all windows, because the shard is shutting down.
+    pub(super) fn stop(&mut self, context: &mut ShardContext) {
+        self.busy.extend(self.partitions.keys());
+        self.run(context);
+    }
+
+    /// Handles the expired timer of a window or a request.
+    pub(super) fn timer_due(&mut self, context: &mut ShardContext, number: u64) {
+        self.busy.insert(number);
+        self.proceed(context, number, true);
+    }
+
+    /// Serves the requests that wait on changed windows, and persists those windows. Called once per step.
+    pub(super) fn run(&mut self, context: &mut ShardContext) {
+        while let Some(number) = self.busy.pop_first() {
+            let Some(shared) = self.partitions.get_mut(&number) else { continue };
+            if !shared.is_led(context) || shared.is_idle(context) {
+                self.close(context, number, ErrorCode::NotLeaderOrFollower);
+                continue;
+            }
+            shared.catch_up(context);
+            for request in shared.waiting.clone() {
+                let has_records = self.partitions[&number].next_offset(context).is_some();
+                self.proceed(context, request, has_records);
+            }
+            let Some(shared) = self.partitions.get_mut(&number) else { continue };
+            self.figures.exhausted +=
+                shared.window.as_mut().map_or(0, |window| std::mem::take(&mut window.exhausted_count));
+            shared.store(context);
+        }
+    }
+
+    /// Handles a share coordinator's response to a read or a write.
+    pub(super) fn answered(
+        &mut self,
+        context: &mut ShardContext,
+        partition: RaftGroupId,
+        answer: ShareMessage,
+    ) {
+        let Some(number) = self.numbers.get(&(partition, answer.key.group.clone())).copied() else { return };
+        self.busy.insert(number);
+        if let Some(Err(error)) =
+            self.partitions.get_mut(&number).map(|shared| shared.answered(context, answer))
+        {
+            self.close(context, number, error);
+        }
+    }
+
+    /// Handles a completed file read or file search.
+    pub(super) fn job_done(&mut self, context: &mut ShardContext, number: u64, done: FileDone) {
+        let Some(shared) = self.partitions.get_mut(&number) else { return };
+        self.busy.insert(number);
+        if let Err(error) = shared.job_done(context, done) {
+            let waiting = shared.waiting.clone();
+            return waiting.into_iter().for_each(|request| self.cannot_read(request, number, error));
+        }
+        self.with_piece.retain(|other| *other != number);
+        self.with_piece.push_back(number);
+        if self.with_piece.len() > PIECES_MAX
+            && let Some(oldest) =
+                self.with_piece.pop_front().and_then(|oldest| self.partitions.get_mut(&oldest))
+        {
+            oldest.piece = None;
+        }
+    }
+
+    /// Responds to a group coordinator's request for a partition's high watermark.
+    pub(super) fn tell_end(
+        context: &mut ShardContext,
+        to: NodeId,
+        partition: RaftGroupId,
+        asked: &ShareMessage,
+    ) {
+        let answer = match context.led(partition) {
+            Ok((partition, _)) => {
+                ShareMessage { end_offset: partition.high_watermark.0, ..asked.answer(ErrorCode::None) }
+            }
+            Err(error) => asked.answer(error),
+        };
+        context.answer_share(to, answer);
+    }
+
+    /// Returns the statistics for the admin endpoint.
+    pub(super) fn figures(&self) -> ShareFigures {
+        let locks =
+            self.partitions.values().flat_map(|shared| &shared.window).flat_map(|window| window.locks());
+        ShareFigures {
+            windows: self.partitions.len() as u64,
+            locked: locks.map(|(count, _)| count.unsigned_abs()).sum(),
+            ..self.figures
+        }
+    }
+}
+
+impl ShardContext {
+    /// Sends a request about a share group's state to the node that can serve it. The response is addressed
+    /// to the partition `asker`. If no such node is reachable, `asker` gets an error response.
+    pub(super) fn ask_share(&mut self, asker: RaftGroupId, mut message: ShareMessage) {
+        message.asker = asker.0.cast_signed();
+        let key = &message.key;
+        let view = match message.operation {
+            Operation::End => self.snapshot.partition(&key.topic_id, key.partition),
+            _ => {
+                self.snapshot.coordinator_partition(SHARE_STATE, &key.coordinator_key()).map(|(_, view)| view)
+            }
+        };
+        let leader = view.and_then(|view| Some((view.group, view.leader?.node)));
+        match leader.filter(|(_, node)| *node == self.node || self.nodes_up.contains(node)) {
+            Some((group, node)) => self.tell(node, PeerMessage::Share { group, message }),
+            None => self.answer_share(self.node, message.answer(ErrorCode::CoordinatorNotAvailable)),
+        }
+    }
+
+    pub(super) fn answer_share(&mut self, to: NodeId, message: ShareMessage) {
+        self.tell(to, PeerMessage::Share { group: RaftGroupId(message.asker.cast_unsigned()), message });
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads a partition log for a share group member: selects the batches to return, and the records in them to
+//! acquire.
+//!
+//! Batches are sent whole and without copying, from the tail or from a chunk ("piece") of the files that a
+//! helper thread has read. Only their headers are inspected.
+
+use bytes::Bytes;
+use chronik_core_coordinator::modern::StartAt;
+use chronik_core_coordinator::share::window::{Taking, Window};
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch::{BatchInfo, batches};
+use chronik_wal::partition::{FileDone, FilesError};
+use chronik_wal::tail::TailRead;
+use chronik_wal::types::KafkaOffset;
+
+use super::state::SharedPartition;
+use crate::context::ShardContext;
+use crate::{Job, JobOwner};
+
+/// Bytes read from files at a time: enough for several fetches.
+const PIECE_BYTES: usize = 1 << 20;
+/// Bytes of the tail inspected at a time. Small, because a fetch may want a single record.
+const STEP_BYTES: usize = 32 << 10;
+
+/// A chunk of the partition files with the offsets `from..below`.
+pub(super) struct Piece {
+    from: i64,
+    below: i64,
+    data: Bytes,
+}
+
+/// A file job in flight.
+pub(super) enum Reading {
+    /// A read of the chunk that starts at this offset.
+    Piece(i64),
+    /// A search by timestamp for the share group's start offset, with the fallback to use if nothing is
+    /// found.
+    Start(i64),
+}
+
+/// The batches of one partition in a response.
+pub(super) struct Load<'a> {
+    pub batches: &'a mut Vec<Bytes>,
+    /// Bytes left for all partitions of the response.
+    pub bytes_left: &'a mut usize,
+    /// Whether the response is still empty, in which case a batch of any size is allowed.
+    pub is_first: bool,
+}
+
+impl SharedPartition {
+    /// Determines the start offset of a share group that has never read this partition. The offset is
+    /// persisted before any response is sent, so that the next leader does not resolve "latest" to a
+    /// different offset.
+    pub fn find_start(&mut self, context: &mut ShardContext) {
+        let Some(partition) = context.partitions.get(&self.partition) else { return };
+        let (settings, end) = (self.settings(context), partition.high_watermark);
+        let start = match settings.start_at {
+            StartAt::Latest => end,
+            StartAt::Earliest => partition.log_start,
+            StartAt::Age(age_ms) => {
+                let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
+                let in_memory =
+                    partition.find_time_in_memory(context.driver.tail(self.partition), since_ms, end);
+                let otherwise = in_memory.map_or(end, |(offset, _)| offset);
+                if let Some(job) = partition.files.find_time(since_ms, partition.log_start, end) {
+                    self.reading = Some(Reading::Start(otherwise.0));
+                    return context.start_job(JobOwner::Share(self.number), Job::File(job));
+                }
+                otherwise
+            }
+        };
+        self.window = Some(Window::new(settings, start.0, &[]));
+    }
+
+    /// Returns the first offset that could be delivered now, and the end of the offsets visible to the share
+    /// group.
+    pub fn next_offset(&self, context: &ShardContext) -> Option<(KafkaOffset, KafkaOffset)> {
+        let (window, partition) = (self.window.as_ref()?, context.partitions.get(&self.partition)?);
+        let below = if window.settings.reads_committed {
+            partition.last_stable_offset()
+        } else {
+            partition.high_watermark
+        };
+        Some((KafkaOffset(window.next_offset()?), below)).filter(|(next, below)| next < below)
+    }
+
+    /// Returns the bytes available from the next deliverable offset, counted up to `enough`.
+    pub fn bytes_ready(&self, context: &ShardContext, enough: usize) -> usize {
+        let Some(((next, below), tail)) = self.next_offset(context).zip(context.driver.tail(self.partition))
+        else {
+            return 0;
+        };
+        match tail.read(next, below, enough, true) {
+            TailRead::Batches(found, reached) if reached >= below => found.iter().map(Bytes::len).sum(),
+            _ => enough,
+        }
+    }
+
+    /// Acquires records whose batches are in memory. If `may_read` is set, starts a file read for the next
+    /// batches that are not in memory.
+    pub fn take(
+        &mut self,
+        context: &mut ShardContext,
+        taking: &mut Taking<'_>,
+        load: &mut Load<'_>,
+        may_read: bool,
+    ) {
+        let mut last = None;
+        while taking.left > 0
+            && let Some((next, below)) =
+                self.next_offset(context).filter(|(next, _)| last.replace(*next) != Some(*next))
+            && let Some((pieces, reached)) = self.at_hand(context, next, below, may_read)
+            && let (Some(window), Some(partition)) =
+                (&mut self.window, context.partitions.get(&self.partition))
+        {
+            let reached = reached.min(below);
+            let aborted = if window.settings.reads_committed {
+                partition.producers.aborted(next, reached)
+            } else {
+                Vec::new()
+            };
+            let is_aborted = |info: &BatchInfo| {
+                let mut of_producer = aborted.iter().filter(|one| one.producer_id == info.producer_id);
+                info.is_transactional()
+                    && of_producer.any(|one| (one.first_offset..=one.last_offset).contains(&info.base_offset))
+            };
+            let all = pieces
+                .iter()
+                .flat_map(|piece| batches(piece).flatten().map(move |(info, bytes)| (info, piece, bytes)));
+            let mut passed = next;
+            for (info, piece, bytes) in
+                all.filter(|(info, ..)| info.next_offset() > next && info.base_offset < reached)
+            {
+                if info.is_control() || info.record_count == 0 || is_aborted(&info) {
+                    continue;
+                }
+                window.skip(passed.0, info.base_offset.0);
+                if taking.left <= 0 || (bytes.len() > *load.bytes_left && !load.is_first) {
+                    return;
+                }
+                passed = info.next_offset();
+                if window.acquire(info.base_offset.0, passed.0, taking) {
+                    load.batches.push(piece.slice_ref(bytes));
+                    (*load.bytes_left, load.is_first) = (load.bytes_left.saturating_sub(bytes.len()), false);
+                }
+            }
+            window.skip(passed.0, reached.0);
+        }
+    }
+
+    /// Returns the batches in memory from offset `from`, and the offset up to which they cover the log.
+    fn at_hand(
+        &mut self,
+        context: &mut ShardContext,
+        from: KafkaOffset,
+        below: KafkaOffset,
+        may_read: bool,
+    ) -> Option<(Vec<Bytes>, KafkaOffset)> {
+        if let Some(piece) = self.piece.as_ref().filter(|piece| (piece.from..piece.below).contains(&from.0)) {
+            return Some((vec![piece.data.clone()], KafkaOffset(piece.below)));
+        }
+        self.piece = None;
+        match context.driver.tail(self.partition)?.read(from, below, STEP_BYTES, true) {
+            TailRead::Batches(found, reached) => return Some((found, reached)),
+            TailRead::BelowTail if may_read && self.reading.is_none() => {}
+            TailRead::BelowTail | TailRead::Empty => return None,
+        }
+        let partition = context.partitions.get_mut(&self.partition)?;
+        partition.files_read_at_ms = Some(context.now.mono_ms);
+        let job = partition.files.read(from, below, PIECE_BYTES, true)?;
+        self.reading = Some(Reading::Piece(from.0));
+        context.start_job(JobOwner::Share(self.number), Job::File(job));
+        None
+    }
+
+    /// Applies the result of a file job. The caller must pass any error on to the waiting fetches.
+    pub fn job_done(&mut self, context: &ShardContext, done: FileDone) -> Result<(), ErrorCode> {
+        match (self.reading.take(), done) {
+            (Some(Reading::Piece(from)), FileDone::Read(Ok(read))) if read.next_offset.0 > from => {
+                self.piece = Some(Piece { from, below: read.next_offset.0, data: read.data });
+            }
+            (Some(Reading::Start(otherwise)), FileDone::FoundTime(Ok(found))) => {
+                self.window = Some(Window::new(
+                    self.settings(context),
+                    found.map_or(otherwise, |(offset, _)| offset.0),
+                    &[],
+                ));
+            }
+            // The log start has moved past this offset. The next attempt starts at the new log start.
+            (
+                _,
+                FileDone::Read(Err(FilesError::Gone { .. }))
+                | FileDone::FoundTime(Err(FilesError::Gone { .. })),
+            ) => {}
+            (_, FileDone::Read(Err(error)) | FileDone::FoundTime(Err(error)))
+                if !error.lacks_descriptor() =>
+            {
+                tracing::error!(%error, "reading a segment failed");
+                return Err(ErrorCode::KafkaStorageError);
+            }
+            _ => return Err(ErrorCode::KafkaStorageError),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,324 @@
+//! Serves ShareFetch and ShareAcknowledge on the shard that leads the partitions. A pending request has one
+//! *row* per partition.
+//!
+//! ```text
+//! acknowledge ─▶ acquire, or wait for records ─▶ result is final ─▶ wait until the window state is committed ─▶ reply
+//! ```
+//! Invariant: every request is answered at most `share.coordinator.write.timeout.ms` after its result is
+//! final.
+
+use chronik_core_coordinator::Name;
+use chronik_core_coordinator::share::window::{Holder, Taking, Window, not_acquired};
+use chronik_net_codec::modern::{Delivery, PartitionLeader};
+use chronik_net_codec::{ErrorCode, Fault};
+use chronik_wal::planted::{Bug, is_planted};
+
+use super::reading::Load;
+use super::state::SharedPartition;
+use super::{ShareItem, ShareLeaders, ShareRequest, ShareSlice, Wish};
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::message::{Call, Reply};
+
+/// If a request has nothing to return and some of its windows are still being loaded from their coordinators,
+/// it waits this much longer than its maximum wait.
+const OPENING_MS: u64 = 500;
+/// Retry delay when another shard briefly holds a fetch's budget.
+const BUDGET_MS: u64 = 5;
+
+/// A request that is not answered yet.
+pub(super) struct Pending {
+    call: Call,
+    holder: Holder,
+    rows: Vec<Row>,
+    /// The fetch parameters; `None` once the request acquires no more records.
+    wish: Option<Wish>,
+    wait_ends_ms: u64,
+    gives_up_ms: u64,
+    again_ms: u64,
+    timer_ms: u64,
+}
+
+struct Row {
+    item: ShareItem,
+    /// The number of the row's window; 0 if it has none.
+    window: u64,
+    /// The window version that must be committed before the reply.
+    rests_on: u64,
+    outcome: Delivery,
+}
+
+impl Row {
+    /// Fails the row, discarding its results.
+    fn fail(&mut self, context: &ShardContext, error: ErrorCode) {
+        (self.window, self.rests_on) = (0, 0);
+        self.outcome = Delivery::refused(error, self.item.is_fetched, !self.item.acknowledged.is_empty());
+        if let Some(hint) = context.leader_hint(self.item.partition) {
+            self.outcome.leader = PartitionLeader { node_id: hint.node.0, epoch: hint.epoch.0 };
+        }
+    }
+}
+
+impl ShareLeaders {
+    /// Handles a request from a connection's shard.
+    pub(crate) fn request(&mut self, context: &mut ShardContext, call: Call, request: ShareRequest) {
+        match request {
+            ShareRequest::Serve(_) if self.pending.len() >= context.limits.pending_max => {
+                context.reply(call, Reply::Unavailable)
+            }
+            ShareRequest::Serve(slice) => self.serve(context, call, slice),
+            ShareRequest::Now(call) => {
+                if let Some((&number, pending)) =
+                    self.pending.iter_mut().rev().find(|(_, pending)| pending.call == call)
+                {
+                    pending.wish = None;
+                    self.proceed(context, number, false);
+                }
+            }
+            ShareRequest::Release(group, holder) => self.release(&group, &holder),
+        }
+    }
+
+    fn serve(&mut self, context: &mut ShardContext, call: Call, slice: ShareSlice) {
+        let ShareSlice { group, holder, items, wish } = slice;
+        let (number, mut rows) = (context.number(), Vec::with_capacity(items.len()));
+        for item in items {
+            let mut row = Row { item, window: 0, rests_on: 0, outcome: Delivery::empty() };
+            match self.open(context, row.item.partition, &group) {
+                Ok(window) => {
+                    row.window = window;
+                    self.acknowledge(context, number, &holder, &mut row);
+                }
+                Err(error) => row.fail(context, error),
+            }
+            rows.push(row);
+        }
+        let wait_ends_ms = context.now.mono_ms + wish.as_ref().map_or(0, |wish| wish.max_wait_ms);
+        let gives_up_ms = wait_ends_ms + write_timeout_ms(context);
+        // A request that has windows is processed when those windows run, so that older requests come first.
+        // A request without any window is processed immediately.
+        let is_alone = rows.iter().all(|row| row.window == 0);
+        self.pending.insert(
+            number,
+            Pending { call, holder, rows, wish, wait_ends_ms, gives_up_ms, again_ms: 0, timer_ms: 0 },
+        );
+        if is_alone {
+            self.proceed(context, number, false);
+        }
+    }
+
+    fn acknowledge(&mut self, context: &mut ShardContext, request: u64, holder: &Holder, row: &mut Row) {
+        let Some(shared) = self.partitions.get_mut(&row.window) else { return };
+        self.busy.insert(row.window);
+        shared.waiting.insert(request);
+        shared.used_ms = context.now.mono_ms;
+        // The reply waits at least for version 1 of the window, which stores the start offset.
+        row.rests_on = 1;
+        if row.item.is_new {
+            // Force a write. The coordinator's response shows whether an administrator moved the start offset
+            // while the share group was empty.
+            shared.window.iter_mut().for_each(Window::touch);
+            // Stop the fetches of the member's older sessions, because the client may never read their
+            // responses.
+            for other in &shared.waiting {
+                if let Some(older) =
+                    self.pending.get_mut(other).filter(|older| older.holder.member == holder.member)
+                {
+                    older.wish = None;
+                }
+            }
+        }
+        let batches = &row.item.acknowledged;
+        if batches.is_empty() {
+            return;
+        }
+        shared.catch_up(context);
+        let window = shared.window.as_mut().ok_or_else(not_acquired);
+        match window.and_then(|window| {
+            window.acknowledge(&holder.member, batches, context.now.mono_ms).map(|()| window.version())
+        }) {
+            Ok(version) => row.rests_on = version,
+            Err(fault) => return row.outcome.acknowledge_fault = fault,
+        }
+        for batch in batches {
+            let each =
+                if batch.types.len() == 1 { batch.last_offset.abs_diff(batch.first_offset) + 1 } else { 1 };
+            batch.types.iter().for_each(|kind| self.figures.acknowledged[*kind as usize] += each);
+        }
+    }
+
+    fn release(&mut self, group: &Name, ended: &Holder) {
+        let is_ended = |holder: &Holder| holder.member == ended.member && holder.session <= ended.session;
+        for shared in self.partitions.values_mut().filter(|shared| shared.key.group == *group) {
+            for request in &shared.waiting {
+                let Some(pending) = self.pending.get_mut(request).filter(|pending| is_ended(&pending.holder))
+                else {
+                    continue;
+                };
+                pending.wish = None;
+                let rows = pending.rows.iter_mut().filter(|row| row.window == shared.number);
+                rows.for_each(|row| take_back(&mut shared.window, &pending.holder, row));
+            }
+            shared.window.iter_mut().for_each(|window| window.release(|holder, _| is_ended(holder)));
+            self.busy.insert(shared.number);
+        }
+    }
+
+    /// Advances a request as far as possible. `has_records` means that records may be available for it.
+    pub(super) fn proceed(&mut self, context: &mut ShardContext, number: u64, has_records: bool) {
+        let Some(mut pending) = self.pending.remove(&number) else { return };
+        let now_ms = context.now.mono_ms;
+        if let Some(wish) = pending.wish.take() {
+            let is_over = now_ms >= pending.wait_ends_ms || wish.min_bytes == 0;
+            let is_due = is_over || (has_records && self.has_min_bytes(context, &pending, &wish));
+            let is_coming = is_due && !wish.only_waits && self.acquire(context, &mut pending, &wish);
+            let is_over = is_over || (is_due && wish.only_waits);
+            let has_news = pending.rows.iter().any(|row| row.outcome.has_news());
+            pending.wish = Some(wish).filter(|_| !has_news && (!is_over || is_coming));
+        }
+        if pending.wish.is_none() {
+            pending.gives_up_ms = pending.gives_up_ms.min(now_ms + write_timeout_ms(context));
+        }
+        // A partition whose coordinator is unavailable must not delay the others.
+        let opening_ends_ms = pending.wait_ends_ms + OPENING_MS;
+        let waits_for_all =
+            now_ms < opening_ends_ms && !pending.rows.iter().any(|row| row.outcome.has_news());
+        let mut awaited = pending.rows.iter().filter(|row| {
+            waits_for_all || !(row.item.acknowledged.is_empty() && row.outcome.acquired.is_empty())
+        });
+        if now_ms >= pending.gives_up_ms
+            || (pending.wish.is_none() && awaited.all(|row| self.is_durable(row)))
+        {
+            return self.finish(context, number, pending);
+        }
+        let moments = [pending.again_ms, pending.wait_ends_ms, opening_ends_ms];
+        let due_ms = moments.into_iter().filter(|at_ms| *at_ms > now_ms).fold(pending.gives_up_ms, u64::min);
+        if pending.timer_ms != due_ms {
+            context.timers.remove(&(std::mem::replace(&mut pending.timer_ms, due_ms), Timer::Share(number)));
+            context.set_timer(due_ms, Timer::Share(number));
+        }
+        self.pending.insert(number, pending);
+    }
+
+    fn has_min_bytes(&self, context: &ShardContext, pending: &Pending, wish: &Wish) -> bool {
+        let fetched = pending.rows.iter().filter(|row| row.item.is_fetched);
+        let ready = fetched
+            .filter_map(|row| Some(self.partitions.get(&row.window)?.bytes_ready(context, wish.min_bytes)));
+        wish.min_bytes <= 1 || ready.sum::<usize>() >= wish.min_bytes
+    }
+
+    /// Acquires records for a request. Returns true if the request should try again later, because a file
+    /// read is running, a window is still loading, or another shard holds the budget.
+    fn acquire(&mut self, context: &mut ShardContext, pending: &mut Pending, wish: &Wish) -> bool {
+        let Some((mut left, mut bytes_left)) = wish.budget.take() else {
+            pending.again_ms = context.now.mono_ms + BUDGET_MS;
+            return true;
+        };
+        let mut is_first = true;
+        let (mut is_reading, mut is_opening) = (false, false);
+        for row in pending.rows.iter_mut().filter(|row| row.item.is_fetched && row.outcome.fault.is_none()) {
+            let Some(shared) =
+                self.partitions.get_mut(&row.window).filter(|shared| left > 0 && shared.is_led(context))
+            else {
+                continue;
+            };
+            let version = |shared: &SharedPartition| shared.window.as_ref().map(|window| window.version());
+            let before = version(shared);
+            shared.catch_up(context);
+            let (holder, until_ms) =
+                (&pending.holder, context.now.mono_ms + shared.settings(context).lock_ms);
+            let mut taking = Taking {
+                holder,
+                until_ms,
+                left,
+                is_exact: wish.is_exact,
+                range_records: wish.range_records,
+                acquired: Vec::new(),
+            };
+            let mut load =
+                Load { batches: &mut row.outcome.records.0, bytes_left: &mut bytes_left, is_first };
+            shared.take(context, &mut taking, &mut load, !is_reading);
+            (left, is_first) = (taking.left, load.is_first);
+            is_reading |= shared.reading.is_some();
+            is_opening |= shared.window.is_none();
+            if version(shared) != before {
+                self.busy.insert(row.window);
+            }
+            if !taking.acquired.is_empty() {
+                (row.outcome.acquired, row.rests_on) = (taking.acquired, version(shared).unwrap_or(0));
+            }
+        }
+        wish.budget.put_back(left, bytes_left);
+        is_reading || (is_opening && context.now.mono_ms < pending.wait_ends_ms + OPENING_MS)
+    }
+
+    fn is_durable(&self, row: &Row) -> bool {
+        self.partitions.get(&row.window).is_none_or(|shared| shared.durable >= row.rests_on)
+            || is_planted(Bug::ShareAnsweredEarly)
+    }
+
+    fn finish(&mut self, context: &mut ShardContext, number: u64, mut pending: Pending) {
+        context.timers.remove(&(pending.timer_ms, Timer::Share(number)));
+        for row in &mut pending.rows {
+            let is_durable = self.is_durable(row);
+            let Some(shared) = self.partitions.get_mut(&row.window) else { continue };
+            shared.waiting.remove(&number);
+            if !is_durable {
+                take_back(&mut shared.window, &pending.holder, row);
+                self.busy.insert(row.window);
+                if !row.item.acknowledged.is_empty() && row.outcome.acknowledge_fault.is_none() {
+                    let why = "The share coordinator did not respond in time. The acknowledgement may or may not \
+                         take effect.";
+                    row.outcome.acknowledge_fault = Fault::new(ErrorCode::RequestTimedOut, why);
+                }
+            }
+            let counts =
+                row.outcome.acquired.iter().map(|range| range.last_offset.abs_diff(range.first_offset) + 1);
+            self.figures.delivered += counts.sum::<u64>();
+        }
+        context.reply(pending.call, Reply::Share(pending.rows.into_iter().map(|row| row.outcome).collect()));
+    }
+
+    /// Fails a request's rows for a closed window. Acknowledgements that are already committed still succeed.
+    pub(super) fn window_is_gone(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        gone: &SharedPartition,
+        error: ErrorCode,
+    ) {
+        for row in self.rows_of(request, gone.number) {
+            if row.rests_on <= gone.durable && row.outcome.acknowledge_fault.is_none() {
+                row.item.acknowledged.clear();
+            }
+            row.fail(context, error);
+        }
+        self.proceed(context, request, false);
+    }
+
+    pub(super) fn cannot_read(&mut self, request: u64, window: u64, error: ErrorCode) {
+        let empty = self
+            .rows_of(request, window)
+            .filter(|row| row.item.is_fetched && row.outcome.acquired.is_empty());
+        empty.for_each(|row| row.outcome.fault = error.into());
+    }
+
+    fn rows_of(&mut self, request: u64, window: u64) -> impl Iterator<Item = &mut Row> {
+        self.pending
+            .get_mut(&request)
+            .into_iter()
+            .flat_map(|pending| &mut pending.rows)
+            .filter(move |row| row.window == window)
+    }
+}
+
+/// Releases the records that were acquired for a row, because they will not be delivered.
+fn take_back(window: &mut Option<Window>, holder: &Holder, row: &mut Row) {
+    row.outcome.records.0.clear();
+    let acquired = std::mem::take(&mut row.outcome.acquired);
+    window.iter_mut().for_each(|window| window.take_back(holder, &acquired));
+}
+
+fn write_timeout_ms(context: &ShardContext) -> u64 {
+    context.config.share_coordinator_write_timeout_ms.unsigned_abs().into()
+}

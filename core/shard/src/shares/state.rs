@@ -1,0 +1,188 @@
+//! The state of one share group in one partition that this shard leads: its window, and the reads and writes
+//! that persist the window through its share coordinator.
+//!
+//! Invariants: at most one coordinator request is in flight, and it is repeated unchanged until it gets a
+//! final response. The window is discarded at the end of the Raft term in which it was loaded.
+
+use std::collections::BTreeSet;
+
+use chronik_core_coordinator::Name;
+use chronik_core_coordinator::modern::ShareSettings;
+use chronik_core_coordinator::share::window::Window;
+use chronik_core_coordinator::share::{Operation, ShareKey, ShareMessage, ShareState};
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{RaftGroupId, Term};
+
+use super::reading::{Piece, Reading};
+use crate::Timer;
+use crate::context::ShardContext;
+
+/// The back-off grows by this much after each rejected request, up to ten times this value. A request that
+/// gets no response is also repeated after ten times this value.
+const AGAIN_MS: u64 = 50;
+/// Time after which an unused window is evicted from memory.
+const IDLE_MS: u64 = 60_000;
+/// Time after which an unused window is evicted if its state has not been loaded from the coordinator yet.
+const UNREAD_IDLE_MS: u64 = 2_000;
+
+pub(super) struct SharedPartition {
+    pub number: u64,
+    pub partition: RaftGroupId,
+    pub key: ShareKey,
+    term: Term,
+    /// The state stored at the coordinator, without the per-record delivery states; `None` until it has been
+    /// read.
+    stored: Option<ShareState>,
+    /// The window; `None` until its start offset is known.
+    pub window: Option<Window>,
+    /// The newest version of the window that is committed.
+    pub durable: u64,
+    asked: Option<Question>,
+    /// The pending requests for this window, oldest first.
+    pub waiting: BTreeSet<u64>,
+    pub used_ms: u64,
+    timer_ms: u64,
+    pub piece: Option<Piece>,
+    /// The file job that a helper thread is running for this window.
+    pub reading: Option<Reading>,
+}
+
+struct Question {
+    message: ShareMessage,
+    /// The window version that the request writes.
+    version: u64,
+    again_ms: u64,
+    refusals: u64,
+}
+
+impl SharedPartition {
+    pub fn open(
+        context: &ShardContext,
+        number: u64,
+        partition: RaftGroupId,
+        group: &Name,
+    ) -> Result<Self, ErrorCode> {
+        let (led, term) = context.led(partition).map_err(|_| ErrorCode::NotLeaderOrFollower)?;
+        let key = ShareKey { group: group.clone(), topic_id: led.name.topic_id, partition: led.name.index };
+        Ok(Self {
+            number,
+            partition,
+            key,
+            term,
+            stored: None,
+            window: None,
+            durable: 0,
+            asked: None,
+            waiting: BTreeSet::new(),
+            used_ms: context.now.mono_ms,
+            timer_ms: 0,
+            piece: None,
+            reading: None,
+        })
+    }
+
+    pub fn is_led(&self, context: &ShardContext) -> bool {
+        context.serves() && context.led(self.partition).is_ok_and(|(_, term)| term == self.term)
+    }
+
+    pub fn is_idle(&self, context: &ShardContext) -> bool {
+        let is_at_rest =
+            |window: &Window| window.version() == self.durable && window.locks().next().is_none();
+        self.used_ms + if self.stored.is_some() { IDLE_MS } else { UNREAD_IDLE_MS } <= context.now.mono_ms
+            && self.waiting.is_empty()
+            && self.window.as_ref().is_none_or(is_at_rest)
+    }
+
+    pub fn settings(&self, context: &ShardContext) -> ShareSettings {
+        context.snapshot.groups.settings(&self.key.group).share
+    }
+
+    /// Updates the window: applies the current settings, drops records below the log start, and releases
+    /// expired locks.
+    ///
+    /// ORDER: call before each use of the window, so that no record is acknowledged under an expired lock,
+    /// even if the process was suspended.
+    pub fn catch_up(&mut self, context: &mut ShardContext) {
+        if self.window.is_none()
+            && self.stored.is_some()
+            && self.reading.is_none()
+            && !self.waiting.is_empty()
+        {
+            self.find_start(context);
+        }
+        let settings = self.settings(context);
+        let (Some(window), Some(partition)) = (&mut self.window, context.partitions.get(&self.partition))
+        else {
+            return;
+        };
+        window.settings = settings;
+        window.follow_log_start(partition.log_start.0);
+        window.release(|_, until_ms| until_ms <= context.now.mono_ms);
+    }
+
+    /// Sends the next read or write to the coordinator if one is due, and sets the timer.
+    pub fn store(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        if self.asked.is_none() {
+            self.asked = self.next_question(context);
+        }
+        if let Some(asked) = self.asked.as_mut().filter(|asked| asked.again_ms <= now_ms) {
+            asked.again_ms = now_ms + 10 * AGAIN_MS;
+            context.ask_share(self.partition, asked.message.clone());
+        }
+        let lock_ends = self.window.iter().flat_map(Window::locks).map(|(_, until_ms)| until_ms);
+        let due_ms = lock_ends
+            .chain(self.asked.as_ref().map(|asked| asked.again_ms))
+            .min()
+            .unwrap_or(now_ms + IDLE_MS);
+        if due_ms < self.timer_ms || self.timer_ms <= now_ms {
+            context
+                .timers
+                .remove(&(std::mem::replace(&mut self.timer_ms, due_ms), Timer::Share(self.number)));
+            context.set_timer(due_ms, Timer::Share(self.number));
+        }
+    }
+
+    fn next_question(&self, context: &mut ShardContext) -> Option<Question> {
+        let (operation, state, version) = match &self.stored {
+            None => (
+                Operation::Read,
+                ShareState { leader_epoch: self.term.leader_epoch().0, ..ShareState::default() },
+                0,
+            ),
+            Some(stored) => {
+                let window = self.window.as_ref().filter(|window| window.version() > self.durable)?;
+                (Operation::Write, window.stored(stored, context.now.wall_ms), window.version())
+            }
+        };
+        // Include the term, because a shard's numbers restart when its node restarts.
+        let number = ((self.term.0 << 44) ^ context.number()).cast_signed();
+        let message =
+            ShareMessage { number, operation, key: self.key.clone(), state, ..ShareMessage::default() };
+        Some(Question { message, version, again_ms: 0, refusals: 0 })
+    }
+
+    /// Handles the coordinator's response. On an error, the caller must close the window and return the error
+    /// to clients.
+    pub fn answered(&mut self, context: &ShardContext, answer: ShareMessage) -> Result<(), ErrorCode> {
+        let Some(asked) = self.asked.as_mut().filter(|asked| asked.message.number == answer.number) else {
+            return Ok(());
+        };
+        match answer.code() {
+            ErrorCode::None => {}
+            ErrorCode::UnknownTopicOrPartition => return Err(ErrorCode::UnknownTopicOrPartition),
+            _ if answer.is_final() => return Err(ErrorCode::NotLeaderOrFollower),
+            _ => {
+                asked.refusals += 1;
+                asked.again_ms = context.now.mono_ms + AGAIN_MS * asked.refusals.min(10);
+                return Ok(());
+            }
+        }
+        (self.durable, self.asked, self.stored) = (asked.version, None, Some(answer.state.summary()));
+        if answer.operation == Operation::Read && answer.state.start_offset >= 0 {
+            self.window =
+                Some(Window::new(self.settings(context), answer.state.start_offset, &answer.state.runs));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,250 @@
+//! Tracks free disk space for one shard, and rejects produce requests early enough to leave space for
+//! deletions (core/docs/safety.md, rule 5). Part of the [`ShardContext`].
+//!
+//! | free space | behaviour of this node |
+//! |---|---|
+//! | more than the reserve | accepts records; the space above the reserve is divided equally among the shards |
+//! | less than the reserve | rejects produce requests and reports `DiskLow` to the other nodes, but still replicates from leaders |
+//! | less than a quarter of the reserve | as a follower, accepts only entries that are not batches |
+//!
+//! A leader rejects produce requests for a partition if it cannot reach a quorum without a follower that is
+//! low on space. The leader's uncommitted bytes are limited to a fraction of the reserve. They therefore fit
+//! on such a follower, and so does a later entry that moves the log start offset. A follower that is not
+//! needed for the quorum may run out of space and lag. It receives the committed log start offset in a
+//! separate message.
+//!
+//! A reserve of zero disables all of this.
+
+use std::collections::BTreeMap;
+
+use chronik_net_codec::peer_protocol::DISK_SPACE_FROM;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
+
+use super::context::ShardContext;
+use super::message::PeerMessage;
+use super::{Event, Job, JobOwner};
+
+/// Interval of free space measurements on a shard that is writing or is low on space.
+const MEASURE_EVERY_MS: u64 = 1_000;
+
+/// Interval of the measurements while a shard has used up its part of the free space and waits for its writes
+/// to finish.
+const MEASURE_SOON_MS: u64 = 20;
+
+/// A node counts as low on space for this long after its last report.
+const REPORT_HOLDS_MS: u64 = 2_500;
+
+/// Measurements of this node's disk, and the reports of other nodes.
+#[derive(Debug, Default)]
+pub(super) struct DiskSpace {
+    /// The latest measurement; `None` before the first.
+    free_bytes: Option<u64>,
+    /// Bytes that this shard had yet to write to partition files when that measurement began.
+    unwritten_bytes: u64,
+    /// Bytes of entries accepted since then.
+    taken_bytes: u64,
+    /// The unwritten and the accepted bytes at the start of the running measurement.
+    measuring: Option<(u64, u64)>,
+    measured_at_ms: Option<u64>,
+    is_low: bool,
+    /// Other nodes that are low on space, and the time of their last report.
+    low_nodes: BTreeMap<NodeId, u64>,
+}
+
+impl DiskSpace {
+    /// Counts entries that will be written to partition files.
+    pub(super) fn take(&mut self, bytes: u64) {
+        self.taken_bytes += bytes;
+    }
+
+    /// Whether free space has fallen to the reserve or below.
+    pub(super) fn is_low(&self) -> bool {
+        self.is_low
+    }
+}
+
+impl ShardContext {
+    /// Whether this node or another one is low on space.
+    pub(super) fn is_any_disk_low(&self) -> bool {
+        self.space.is_low || !self.space.low_nodes.is_empty()
+    }
+
+    /// This shard's part of the reserve.
+    fn reserve_share(&self) -> u64 {
+        self.limits.disk_reserve_bytes / u64::from(self.shard_count)
+    }
+
+    /// Returns this shard's part of the free space above `floor_bytes`, minus the bytes that the shard has
+    /// yet to write.
+    fn space_above(&self, floor_bytes: u64) -> u64 {
+        let Some(free_bytes) = self.space.free_bytes else { return u64::MAX };
+        let share = free_bytes.saturating_sub(floor_bytes) / u64::from(self.shard_count);
+        share.saturating_sub(self.space.unwritten_bytes + self.space.taken_bytes)
+    }
+
+    /// Bytes of disk space that this shard may use for new records and preallocation.
+    pub(super) fn spare_space(&self) -> u64 {
+        self.space_above(self.limits.disk_reserve_bytes)
+    }
+
+    /// Bytes of batches that this shard may accept from leaders.
+    pub(super) fn space_to_follow(&self) -> u64 {
+        self.space_above(self.limits.disk_reserve_bytes / 4)
+    }
+
+    /// Whether a produced batch may be proposed now. Otherwise it waits for writes and commits to finish.
+    pub(super) fn has_space_to_produce(&self) -> bool {
+        let uncommitted = self.driver.uncommitted_bytes() as u64 + self.memory.proposed_bytes;
+        let fits_followers = self.limits.disk_reserve_bytes == 0
+            || self.nodes_up.is_empty()
+            || uncommitted <= self.reserve_share() / 4;
+        fits_followers && self.spare_space() > 0
+    }
+
+    /// Returns whether produce requests for a partition that this shard leads are rejected, because this
+    /// node, or a follower needed for acknowledgement, is low on disk space.
+    pub(super) fn lacks_space_for(&self, group: RaftGroupId) -> bool {
+        if !self.is_any_disk_low() || self.led(group).is_err() {
+            return false;
+        }
+        let Some(partition) = self.partitions.get(&group) else { return false };
+        let is_low =
+            |node: &NodeId| self.space.low_nodes.contains_key(node) && !is_planted(Bug::DiskLowIgnored);
+        let takes_more =
+            |node: &&NodeId| **node == self.node || (self.nodes_up.contains(node) && !is_low(node));
+        let needed = (self.voter_count(group) / 2 + 1).max(self.in_sync_wanted(group));
+        self.space.is_low
+            || partition.members.iter().any(|member| is_low(&member.node))
+                && partition.in_sync.nodes().iter().filter(takes_more).count() < needed
+    }
+
+    /// When free space is to be measured next, in monotonic ms.
+    pub(super) fn measurement_due_ms(&self) -> Option<u64> {
+        let space = &self.space;
+        if self.limits.disk_reserve_bytes == 0 || space.measuring.is_some() || !self.serves() {
+            return None;
+        }
+        // The other shards write to the same disk, so a measurement soon becomes outdated under load.
+        let Some(at_ms) = space.measured_at_ms.filter(|_| space.taken_bytes <= self.reserve_share() / 8)
+        else {
+            return Some(0);
+        };
+        if !space.is_low && self.spare_space() == 0 {
+            return Some(at_ms + MEASURE_SOON_MS);
+        }
+        (space.is_low || space.taken_bytes > 0).then_some(at_ms + MEASURE_EVERY_MS)
+    }
+
+    /// Starts a measurement if one is due, and forgets reports that have expired.
+    pub(super) fn watch_space(&mut self) {
+        let now_ms = self.now.mono_ms;
+        self.space.low_nodes.retain(|_, at_ms| *at_ms + REPORT_HOLDS_MS > now_ms);
+        if self.measurement_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
+            self.space.measuring = Some((self.unwritten_bytes(), self.space.taken_bytes));
+            let directory = self.store.data_dir.parent().unwrap_or(&self.store.data_dir).to_owned();
+            self.start_job(JobOwner::Space, Job::FreeSpace(directory));
+        }
+    }
+
+    /// Returns the bytes of entries not yet written to partition files, or an upper bound if there is plenty
+    /// of space.
+    fn unwritten_bytes(&self) -> u64 {
+        let most = self.limits.tail_bytes_max;
+        if self.space.free_bytes.is_some() && self.spare_space() > 4 * most {
+            return most;
+        }
+        let of_partition = |(group, partition): (&RaftGroupId, &super::Partition)| {
+            let unapplied = self.driver.tail(*group).into_iter().flat_map(|tail| {
+                tail.entries(
+                    partition.applied.next().max(tail.first_index()),
+                    tail.last_index().next(),
+                    u64::MAX,
+                )
+            });
+            partition.unwritten_bytes + unapplied.map(|entry| entry.data.len() as u64).sum::<u64>()
+        };
+        self.partitions.iter().map(of_partition).sum()
+    }
+
+    /// Applies a finished measurement. The reserve does not apply if the file system does not report its free
+    /// space.
+    pub(super) fn space_measured(&mut self, free_bytes: Option<u64>) {
+        let Some((unwritten_bytes, taken_before)) = self.space.measuring.take() else { return };
+        let reserve_bytes = self.limits.disk_reserve_bytes;
+        // The margin of 1/16 is needed because each shard's part of the remaining space only approaches zero.
+        // Without it, batches could wait indefinitely instead of being rejected.
+        let is_low = free_bytes.is_some_and(|free_bytes| free_bytes <= reserve_bytes + reserve_bytes / 16);
+        let has_changed = std::mem::replace(&mut self.space.is_low, is_low) != is_low;
+        self.space.taken_bytes -= taken_before;
+        (self.space.free_bytes, self.space.unwritten_bytes) = (free_bytes, unwritten_bytes);
+        self.space.measured_at_ms = Some(self.now.mono_ms);
+        self.wal.set_disk_low(is_low);
+        match (self.id.0, has_changed, is_low) {
+            (0, true, true) => tracing::warn!(
+                free_bytes,
+                reserve_bytes,
+                "free disk space has reached disk_reserve, so produce requests are rejected; delete records or \
+                 topics, lower their retention, or add space"
+            ),
+            (0, true, false) => tracing::info!(free_bytes, "free disk space is above disk_reserve again"),
+            _ => {}
+        }
+        if is_low && has_changed && self.id.0 != 0 {
+            // Notify shard 0, which may be idle. Shard 0 logs the condition and repeats the report to other
+            // nodes.
+            self.out
+                .messages
+                .push((ShardId(0), Event::Peer { from: self.node, message: PeerMessage::DiskLow }));
+        }
+        if is_low && (has_changed || self.id.0 == 0) {
+            for node in self.nodes_up.clone() {
+                if !self.is_older_than(node, DISK_SPACE_FROM) {
+                    self.tell(node, PeerMessage::DiskLow);
+                }
+            }
+        }
+    }
+
+    /// Handles a report that a node is low on space. Sends the log start offset to that node's lagging
+    /// replicas, so that they can free space without accepting entries. A report from another shard of this
+    /// node triggers a measurement instead.
+    pub(super) fn disk_low_reported(&mut self, node: NodeId) {
+        if node == self.node {
+            self.space.measured_at_ms = None;
+            return;
+        }
+        let now_ms = self.now.mono_ms;
+        let before_ms = self.space.low_nodes.insert(node, now_ms);
+        if before_ms.is_some_and(|at_ms| now_ms < at_ms + MEASURE_EVERY_MS / 2)
+            || is_planted(Bug::LogStartNotShared)
+        {
+            return;
+        }
+        for (group, peer) in self.replicas_on(node) {
+            let Ok((partition, _)) = self.led(group) else { continue };
+            let offset = partition.log_start;
+            let lags = || {
+                let members = self.driver.progress(group);
+                members.iter().any(|member| member.peer == peer && member.matched < partition.applied)
+            };
+            if group != RaftGroupId::METADATA && offset > KafkaOffset(0) && lags() {
+                self.tell(node, PeerMessage::LogStart { group, offset });
+            }
+        }
+    }
+
+    /// Applies a log start that the leader has committed. Returns this replica's new log start if it moved.
+    pub(super) fn log_start_reported(
+        &mut self,
+        from: NodeId,
+        group: RaftGroupId,
+        offset: KafkaOffset,
+    ) -> Option<KafkaOffset> {
+        let leader =
+            self.leader_hint(group).filter(|_| group != RaftGroupId::METADATA && self.led(group).is_err())?;
+        let partition = self.partitions.get_mut(&group).filter(|_| leader.node == from)?;
+        let offset = offset.min(partition.high_watermark);
+        partition.move_log_start(offset).then_some(offset)
+    }
+}

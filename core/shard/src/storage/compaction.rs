@@ -1,0 +1,432 @@
+//! Schedules compaction: which partition, when, and at what rate. A *round* is one compaction pass over one
+//! partition log, and is implemented in the `wal` crate ([`Compaction`]). Each replica compacts
+//! independently.
+//!
+//! ```text
+//! every second: the dirtiest eligible log ─▶ a round: a sequence of steps, one job each
+//!    ─▶ new segments replace old ones ─▶ this replica reports its compacted offset to the leader
+//!    ─▶ CompactedTo is committed: every replica has reached the offset, so tombstones below it may be removed
+//! ```
+//!
+//! Invariants:
+//! - A shard runs one round at a time, and so needs only one table of keys.
+//! - A round replaces only segments that recovery never reads. These are the segments older than the one
+//!   recorded in the last durable WAL checkpoint.
+//! - A tombstone is removed only below the offset of a committed [`EntryKind::CompactedTo`]. By then every
+//!   replica has removed the older values of that key, so a new replica cannot copy such a value either.
+
+use std::collections::BTreeMap;
+
+use chronik_raft::driver::Proposal;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::entry::{EntryKind, FlushPoint, offset_payload};
+use chronik_wal::partition::{
+    Compactable, Compaction, CompactionLimits, CompactionPolicy, CompactionStep, FileDone, FilesError,
+    Replacement,
+};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+
+use super::Storage;
+use crate::context::ShardContext;
+use crate::message::{PeerMessage, PeerOut};
+use crate::partition::Partition;
+use crate::{Job, JobOwner};
+
+/// Minimum memory for the table of keys. With less, compacting a large log takes many rounds.
+const KEYS_BYTES_MIN: u64 = 1 << 20;
+
+/// This shard's compaction state, and the progress of other replicas.
+#[derive(Debug, Default)]
+pub(super) struct Compactor {
+    round: Option<Round>,
+    /// When the logs are checked next (monotonic ms).
+    look_at_ms: u64,
+    /// For each Raft group, the base offset of the segment that the last durable WAL checkpoint records.
+    checkpoint: BTreeMap<RaftGroupId, KafkaOffset>,
+    /// The WAL write of a checkpoint that is not durable yet, and the segment base offsets in that
+    /// checkpoint.
+    next_checkpoint: Option<(TurnNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
+    /// Partitions with a batch that cannot be compacted, and their bytes.
+    uncompactable: BTreeMap<RaftGroupId, u64>,
+    /// For partitions that this shard leads: each other replica's compacted offset, and the term in which it
+    /// was reported.
+    others: BTreeMap<(RaftGroupId, PeerId), (Term, KafkaOffset)>,
+    /// The last proposed `CompactedTo` offset and its term, by Raft group.
+    proposed: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
+    /// The last compacted offset reported to the leader and that leader's term, by Raft group.
+    told: BTreeMap<RaftGroupId, (Term, KafkaOffset)>,
+}
+
+#[derive(Debug)]
+struct Round {
+    group: RaftGroupId,
+    state: State,
+    /// When the last step ended (monotonic ms), and how many bytes it read. The rate limit delays the next
+    /// step accordingly.
+    last_step: (u64, usize),
+}
+
+#[derive(Debug)]
+enum State {
+    /// The next step may begin when the rate allows it.
+    Rests(Box<Compaction>),
+    /// A step is running.
+    Steps,
+    /// A new segment waits until no other job modifies the partition's files.
+    HasSegment(Box<Compaction>, Box<Replacement>),
+    /// The new segment is replacing the old ones, up to this entry.
+    Replaces(Box<Compaction>, RaftIndex),
+}
+
+impl Compactor {
+    /// Records a checkpoint that is part of WAL write `turn`.
+    pub(super) fn checkpoint_written(&mut self, turn: TurnNumber, points: &[(RaftGroupId, FlushPoint)]) {
+        let bases = points.iter().map(|(group, point)| (*group, point.segment_base)).collect();
+        self.next_checkpoint = Some((turn, bases));
+    }
+
+    pub(super) fn turn_durable(&mut self, turn: TurnNumber) {
+        if let Some((_, bases)) = self.next_checkpoint.take_if(|(written, _)| *written <= turn) {
+            self.checkpoint = bases;
+        }
+    }
+
+    /// Returns whether a compaction job is reading the Raft group's files.
+    pub(super) fn is_reading(&self, group: RaftGroupId) -> bool {
+        self.round.as_ref().is_some_and(|round| round.group == group && matches!(round.state, State::Steps))
+    }
+}
+
+impl Storage {
+    /// Periodically looks for a partition to compact.
+    pub(super) fn look_for_compaction(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        let is_wanted = context.config.log_cleaner_enable && context.snapshot.compacts;
+        if now_ms < self.compactor.look_at_ms || !is_wanted || !context.serves() {
+            return;
+        }
+        let groups: Vec<RaftGroupId> =
+            context.partitions.iter().filter(|(_, p)| p.is_compacted()).map(|(g, _)| *g).collect();
+        groups.iter().for_each(|group| self.tell_compacted(context, *group));
+        if self.compactor.round.is_some() {
+            return;
+        }
+        let mut dirtiest: Option<(f64, RaftGroupId)> = None;
+        let mut lacks_checkpoint = false;
+        for group in groups {
+            let Some(partition) = context.partitions.get(&group) else { continue };
+            if self.deletions.is_in_the_way(group) || self.compactor.uncompactable.contains_key(&group) {
+                continue;
+            }
+            let now = partition.files.compactable(&self.compaction_limits(context, partition));
+            if let Some(share) = dirty_share(partition, &now, context.now.wall_ms) {
+                if dirtiest.is_none_or(|(most, _)| share > most) {
+                    dirtiest = Some((share, group));
+                }
+                continue;
+            }
+            let limits = CompactionLimits { checkpoint: None, ..self.compaction_limits(context, partition) };
+            let soon = partition.files.compactable(&limits);
+            if dirty_share(partition, &soon, context.now.wall_ms).is_some() {
+                lacks_checkpoint = true;
+                let written = partition.files.written().index;
+                if partition.files.synced().index < written {
+                    self.flush_soon(context, group, written);
+                }
+            }
+        }
+        match dirtiest {
+            Some((_, group)) => self.begin_round(context, group),
+            None if lacks_checkpoint => {
+                if self.compactor.next_checkpoint.is_none() {
+                    self.checkpoint(context);
+                }
+            }
+            None => {
+                self.compactor.look_at_ms = now_ms + context.config.log_cleaner_backoff_ms.unsigned_abs();
+            }
+        }
+    }
+
+    fn compaction_limits(&self, context: &ShardContext, partition: &Partition) -> CompactionLimits {
+        let checkpoint = self.compactor.checkpoint.get(&partition.group).copied();
+        CompactionLimits {
+            below: match is_planted(Bug::OpenCompacted) {
+                true => partition.high_watermark,
+                false => partition.last_stable_offset(),
+            },
+            checkpoint: Some(checkpoint.unwrap_or_default()),
+            min_lag_ms: partition.config.min_compaction_lag_ms,
+            wall_ms: context.now.wall_ms,
+        }
+    }
+
+    fn begin_round(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(partition) = context.partitions.get(&group) else { return };
+        let early = is_planted(Bug::TombstoneRemovedEarly);
+        let keys_bytes = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs();
+        let keys_bytes = keys_bytes / u64::from(context.shard_count);
+        let keys_bytes = keys_bytes.min(context.limits.compaction_bytes_max).max(KEYS_BYTES_MIN);
+        let policy = CompactionPolicy {
+            segment_bytes: partition.config.segment_bytes,
+            delete_retention_ms: i64::try_from(partition.config.delete_retention_ms).unwrap_or(i64::MAX),
+            tombstones_end: if early { KafkaOffset(i64::MAX) } else { partition.compacted_everywhere },
+            producers: partition.producers.oldest_batches(),
+            aborted: partition.producers.aborted_by_producer(),
+            keys_bytes_max: usize::try_from(keys_bytes).unwrap_or(usize::MAX),
+            wall_ms: context.now.wall_ms,
+        };
+        let limits = self.compaction_limits(context, partition);
+        if let Some(round) = partition.files.compact(&limits, policy) {
+            tracing::debug!(
+                topic = &*partition.name.topic,
+                partition = partition.name.index,
+                "compaction begins"
+            );
+            let state = State::Rests(Box::new(round));
+            self.compactor.round = Some(Round { group, state, last_step: (0, 0) });
+            self.proceed_compaction(context);
+        }
+    }
+
+    /// Advances the current round. A shutdown does not wait for it.
+    pub(crate) fn proceed_compaction(&mut self, context: &mut ShardContext) {
+        let due_ms = self.compaction_due_ms(context);
+        let Some(Round { group, state, last_step }) = self.compactor.round.take_if(|_| context.serves())
+        else {
+            return;
+        };
+        let state = match state {
+            State::Rests(round) if due_ms.is_some_and(|due_ms| due_ms <= context.now.mono_ms) => {
+                context.start_job(JobOwner::Compaction(group), Job::File(round.job()));
+                State::Steps
+            }
+            State::HasSegment(round, new)
+                if self.may_start(context, group) && !self.deletions.is_in_the_way(group) =>
+            {
+                let Some(partition) = context.partitions.get_mut(&group) else { return };
+                let (delay_ms, last_index) = (partition.config.file_delete_delay_ms, new.last_index());
+                match partition.files.replace(new, context.now.mono_ms, delay_ms) {
+                    Ok(job) => {
+                        self.start_file_job(context, group, job);
+                        State::Replaces(round, last_index)
+                    }
+                    // Retention has deleted the segments that the new one was built from.
+                    Err(discard) => return context.start_job(JobOwner::Deleted, Job::File(*discard)),
+                }
+            }
+            state => state,
+        };
+        self.compactor.round = Some(Round { group, state, last_step });
+    }
+
+    /// When the round's next step is due.
+    pub(crate) fn compaction_due_ms(&self, context: &ShardContext) -> Option<u64> {
+        let round = self.compactor.round.as_ref().filter(|round| matches!(round.state, State::Rests(_)))?;
+        let (ended_ms, bytes) = round.last_step;
+        let rate = context.config.log_cleaner_io_max_bytes_per_second / f64::from(context.shard_count);
+        let share_ms = (bytes as f64 * 1_000.0 / rate.max(1.0)) as u64;
+        context.serves().then_some(ended_ms.saturating_add(share_ms))
+    }
+
+    /// Handles a finished step of the round.
+    pub(crate) fn compaction_stepped(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        done: FileDone,
+    ) {
+        let FileDone::Compacted(round, step) = done else { return };
+        let is_current = self.compactor.is_reading(group);
+        if !is_current || !context.partitions.contains_key(&group) {
+            if is_current {
+                self.compactor.round = None;
+            }
+            abandon(context, *round);
+            return self.delete_unused_files(context, group);
+        }
+        let (state, bytes) = match step {
+            Ok(CompactionStep::Read(bytes)) => (State::Rests(round), bytes),
+            Ok(CompactionStep::Replace(new, bytes)) => (State::HasSegment(round, new), bytes),
+            Ok(CompactionStep::Done) => {
+                self.compactor.round = None;
+                context.metrics.compactions.add(1);
+                return self.tell_compacted(context, group);
+            }
+            Err(error) => {
+                self.compactor.round = None;
+                abandon(context, *round);
+                return self.compaction_failed(context, group, &error);
+            }
+        };
+        context.metrics.compacted_bytes.add(bytes as u64);
+        self.compactor.round = Some(Round { group, state, last_step: (context.now.mono_ms, bytes) });
+        self.proceed_compaction(context);
+    }
+
+    /// Called after compaction has replaced segments. Evicts their entries from the tail, which still holds
+    /// the uncompacted versions.
+    pub(super) fn segments_replaced(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if let Some(round) = self.compactor.round.take_if(|round| round.group == group)
+            && let State::Replaces(compaction, last_index) = round.state
+        {
+            context.driver.evict_to(group, last_index);
+            self.compactor.round = Some(Round { state: State::Rests(compaction), ..round });
+        }
+    }
+
+    fn compaction_failed(&mut self, context: &mut ShardContext, group: RaftGroupId, error: &FilesError) {
+        let retry_at_ms = context.now.mono_ms + context.config.log_cleaner_backoff_ms.unsigned_abs();
+        match error {
+            FilesError::Fatal { .. } => context.fail(format!("compacting group {group}: {error}")),
+            FilesError::Gone { .. } => {}
+            FilesError::NoSpace { .. } => {
+                tracing::warn!(
+                    group = group.0,
+                    "not enough disk space to compact a partition; retrying later"
+                );
+                self.compactor.look_at_ms = retry_at_ms;
+            }
+            error if error.lacks_descriptor() => self.compactor.look_at_ms = retry_at_ms,
+            error => {
+                let Some(partition) = context.partitions.get(&group) else { return };
+                tracing::error!(
+                    topic = &*partition.name.topic,
+                    partition = partition.name.index,
+                    %error,
+                    "compaction of this partition failed and is disabled until the node restarts"
+                );
+                self.compactor.uncompactable.insert(group, partition.files.bytes());
+                self.count_uncompactable(context);
+            }
+        }
+    }
+
+    fn count_uncompactable(&self, context: &ShardContext) {
+        let bytes = self.compactor.uncompactable.values().sum();
+        context.metrics.uncompactable_partitions.set(self.compactor.uncompactable.len() as u64);
+        context.metrics.uncompactable_bytes.set(bytes);
+    }
+
+    /// Drops the compaction state of a partition that was removed from this shard.
+    pub(super) fn forget_compaction(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        self.compactor.others.retain(|(other, _), _| *other != group);
+        self.compactor.proposed.remove(&group);
+        self.compactor.told.remove(&group);
+        self.compactor.checkpoint.remove(&group);
+        if let Some((_, bases)) = &mut self.compactor.next_checkpoint {
+            bases.remove(&group);
+        }
+        if self.compactor.uncompactable.remove(&group).is_some() {
+            self.count_uncompactable(context);
+        }
+        // A running step must finish first, because it reads the files.
+        let is_steps = |round: &Round| matches!(round.state, State::Steps);
+        let round = self.compactor.round.take_if(|round| round.group == group && !is_steps(round));
+        match round.map(|round| round.state) {
+            Some(State::Rests(round) | State::HasSegment(round, _) | State::Replaces(round, _)) => {
+                abandon(context, *round);
+            }
+            Some(State::Steps) | None => {}
+        }
+    }
+
+    // --- compaction progress across replicas
+
+    /// Reports this replica's compacted offset to the leader, if it is beyond the offset that all replicas
+    /// have reached.
+    fn tell_compacted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(partition) = context.partitions.get(&group) else { return };
+        let up_to = partition.files.compacted_to();
+        if up_to <= partition.compacted_everywhere {
+            return;
+        }
+        match context.driver.leadership(group) {
+            Some(Leadership::Leader { term }) => self.propose_compacted(context, group, term),
+            Some(Leadership::Follower { leader, term }) => {
+                let peer = context.driver.state(group).map(|state| state.peer);
+                if self.compactor.told.get(&group) != Some(&(term, up_to))
+                    && let (Some(node), Some(peer)) = (context.reachable(group, leader), peer)
+                {
+                    self.compactor.told.insert(group, (term, up_to));
+                    let message = PeerMessage::Compacted { group, peer, up_to };
+                    context.out.peer.push(PeerOut { node, message });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Causes the compacted offsets to be reported again. Called when a node becomes reachable, because
+    /// earlier reports may have been lost.
+    pub(crate) fn tell_compacted_again(&mut self) {
+        self.compactor.told.clear();
+    }
+
+    /// Handles a follower's report of its compacted offset.
+    pub(crate) fn compacted_elsewhere(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        group: RaftGroupId,
+        peer: PeerId,
+        up_to: KafkaOffset,
+    ) {
+        if context.node_of(group, peer) != Some(from) {
+            return;
+        }
+        if let Some(Leadership::Leader { term }) = context.driver.leadership(group) {
+            self.compactor.others.insert((group, peer), (term, up_to));
+            self.propose_compacted(context, group, term);
+        }
+    }
+
+    /// Proposes the offset up to which every replica, including learners, is compacted.
+    fn propose_compacted(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
+        let (Some(partition), Some(members), Some(state)) = (
+            context.partitions.get(&group),
+            context.driver.configuration(group),
+            context.driver.state(group),
+        ) else {
+            return;
+        };
+        let own = partition.files.compacted_to();
+        let lists = [&members.voters, &members.voters_outgoing, &members.learners, &members.learners_next];
+        let others = lists.into_iter().flatten().filter(|peer| **peer != state.peer.0);
+        let told = |peer: &u64| match self.compactor.others.get(&(group, PeerId(*peer))) {
+            Some((told, up_to)) if *told == term => *up_to,
+            _ => KafkaOffset(0),
+        };
+        let everywhere = others.map(told).fold(own, KafkaOffset::min);
+        let proposed = self.compactor.proposed.get(&group).filter(|(in_term, _)| *in_term == term);
+        let known = proposed.map_or(partition.compacted_everywhere, |(_, offset)| *offset);
+        if everywhere <= known {
+            return;
+        }
+        let data = offset_payload(everywhere);
+        if context.driver.propose(group, Proposal { kind: EntryKind::CompactedTo, data }).is_ok() {
+            self.compactor.proposed.insert(group, (term, everywhere));
+        }
+    }
+}
+
+/// Deletes the unused output of an abandoned round.
+fn abandon(context: &mut ShardContext, round: Compaction) {
+    if let Some(discard) = round.abandon() {
+        context.start_job(JobOwner::Deleted, Job::File(discard));
+    }
+}
+
+/// Returns the dirty ratio of a log if compaction is due, and `None` otherwise. Compaction is due if the
+/// ratio exceeds `min.cleanable.dirty.ratio`, or if dirty records are older than `max.compaction.lag.ms`.
+fn dirty_share(partition: &Partition, found: &Compactable, wall_ms: i64) -> Option<f64> {
+    if found.dirty_bytes == 0 {
+        return None;
+    }
+    let share = found.dirty_bytes as f64 / (found.dirty_bytes + found.clean_bytes) as f64;
+    let lag_ms = found.dirty_since_ms.map_or(0, |since_ms| wall_ms.saturating_sub(since_ms));
+    let is_due =
+        share > partition.config.min_cleanable_ratio || lag_ms > partition.config.max_compaction_lag_ms;
+    is_due.then_some(share)
+}

@@ -1,0 +1,230 @@
+//! Deletes partition files: segments below the log start, all files of a log that is reset, and all files of
+//! a removed replica.
+//!
+//! Files are deleted only after the Raft group's durable state reflects the deletion (`deletion_plan.rs`). A
+//! log is reset in two cases: the metadata log at a new image, and a follower's log at a Raft snapshot.
+//! Otherwise only whole segments below the log start are deleted.
+
+use chronik_raft::driver::{Compacted, Installed};
+use chronik_wal::entry::LogStart;
+use chronik_wal::partition::{FileDone, FileJob, FileLimits, FilesError, PartitionIdentity, PartitionLog};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, TurnNumber};
+use uuid::Uuid;
+
+use super::Storage;
+use super::deletion_plan::Deletion;
+use crate::context::ShardContext;
+use crate::partition::Partition;
+use crate::{Job, JobOwner};
+
+impl Storage {
+    /// Handles a partition's log start offset moving to `offset`. The first index of the Raft log advances
+    /// too, but only by whole segments. The exact offset is stored in the Raft group's state, so that it
+    /// survives the deletion of the entry that set it.
+    pub(crate) fn log_start_moved(
+        &self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        offset: KafkaOffset,
+    ) {
+        let Some(partition) = context.partitions.get(&group) else { return };
+        let begins = context.driver.log_start(group).unwrap_or_default();
+        let start = self.new_file_start(context, group).unwrap_or(LogStart { offset, ..begins });
+        let producers = self.start_state(context, partition, start.base_offset);
+        context.driver.compact_to(group, start, producers);
+    }
+
+    /// Replaces the metadata log before the entry at index `at` with an image. `offset` is the offset of that
+    /// entry.
+    pub(crate) fn metadata_image_made(
+        &mut self,
+        context: &mut ShardContext,
+        image: Vec<u8>,
+        offset: KafkaOffset,
+        at: RaftIndex,
+    ) {
+        let group = RaftGroupId::METADATA;
+        let index = RaftIndex(at.0 - 1);
+        let term = context.driver.term(group, index).unwrap_or_default();
+        self.deletions.hold(group, index);
+        let start = LogStart { index, term, offset, base_offset: offset };
+        context.driver.compact_to(group, start, image.into());
+    }
+
+    /// Handles a Raft snapshot that replaced a replica's entire log.
+    ///
+    /// ORDER: the files are obsolete immediately, but are deleted only when the WAL write that records the
+    /// snapshot is durable.
+    pub(crate) fn snapshot_installed(&mut self, installed: &Installed) {
+        let Installed { group, log_start, turn, .. } = installed;
+        self.deletions.hold(*group, log_start.index);
+        self.deletions.after(*turn, *group, Deletion::All(*log_start));
+    }
+
+    /// Schedules the deletion for a new log start that was just added to a WAL write.
+    pub(crate) fn log_start_written(&mut self, compacted: &Compacted) {
+        let deletion = match compacted.group {
+            RaftGroupId::METADATA => Deletion::All(compacted.log_start),
+            _ => Deletion::Below(compacted.log_start),
+        };
+        self.deletions.after(compacted.turn, compacted.group, deletion);
+    }
+
+    /// Handles a durable WAL write, whose log starts are now durable too.
+    pub(crate) fn turn_durable(&mut self, context: &mut ShardContext, turn: TurnNumber) {
+        self.deletions.durable(turn);
+        self.compactor.turn_durable(turn);
+        self.release_grounds(context, turn);
+    }
+
+    /// Returns whether all files of the Raft group are about to be deleted because its log is reset.
+    pub(crate) fn begins_anew(&self, group: RaftGroupId) -> bool {
+        self.deletions.is_held(group)
+    }
+
+    /// Deletes segments that are below the log start, but were still active when the log start moved and have
+    /// been closed since. This writes a new Raft log start to the WAL. The files are deleted once that is
+    /// durable.
+    pub(super) fn delete_closed_segments(&self, context: &mut ShardContext, group: RaftGroupId) {
+        if let Some(start) = self.new_file_start(context, group)
+            && let (Some(begins), Some(partition)) =
+                (context.driver.log_start(group), context.partitions.get(&group))
+            && start.index > begins.index
+        {
+            let producers = self.start_state(context, partition, start.base_offset);
+            context.driver.compact_to(group, start, producers);
+        }
+    }
+
+    /// Finishes, at startup, a deletion that a crash interrupted after the log start became durable.
+    pub(crate) fn delete_leftovers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let begins = context.driver.log_start(group).unwrap_or_default();
+        match self.new_file_start(context, group) {
+            Some(start) if start.index > begins.index => self.delete_closed_segments(context, group),
+            Some(_) => self.deletions.now(group, Deletion::Below(begins)),
+            None => {}
+        }
+    }
+
+    /// Returns where the files would begin if all whole segments below the log start were deleted. Returns
+    /// `None` while the log is about to be reset.
+    fn new_file_start(&self, context: &ShardContext, group: RaftGroupId) -> Option<LogStart> {
+        if group == RaftGroupId::METADATA || self.deletions.is_held(group) {
+            return None;
+        }
+        let partition = context.partitions.get(&group)?;
+        partition.files.drop_point(partition.log_start)
+    }
+
+    /// Starts the Raft group's ready deletion, unless another job is using its files.
+    pub(super) fn start_deletion(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if !self.may_start(context, group) {
+            return;
+        }
+        let (Some(partition), Some(deletion)) =
+            (context.partitions.get_mut(&group), self.deletions.take(group))
+        else {
+            return;
+        };
+        let (now_ms, delay_ms) = (context.now.mono_ms, partition.config.file_delete_delay_ms);
+        let job = match deletion {
+            Deletion::Below(durable) => partition.files.drop_below(durable, now_ms, delay_ms),
+            Deletion::All(start) => partition.files.reset(start, now_ms, delay_ms),
+        };
+        if let Some(job) = job {
+            self.deletions.runs(group, deletion);
+            self.start_file_job(context, group, job);
+        }
+    }
+
+    /// Handles a finished deletion of segments.
+    pub(super) fn segments_deleted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if self.deletions.done(group) {
+            self.grounds.forget(group);
+            self.write_anew(context, group);
+        }
+    }
+
+    // --- all files of a replica
+
+    /// Returns whether files of an earlier replica of the Raft group still exist. A new replica must wait
+    /// until they are deleted.
+    pub(crate) fn is_being_removed(&self, group: RaftGroupId) -> bool {
+        self.removed.contains_key(&group)
+    }
+
+    /// Deletes the files of a removed replica.
+    pub(crate) fn delete_replica(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        partition: Partition,
+    ) {
+        self.write_behind.forget(group);
+        self.write_behind.note(&mut context.memory);
+        self.deletions.forget(group);
+        self.forget_compaction(context, group);
+        self.removed.insert(group, (partition.name.topic_id, partition.name.index));
+        self.in_use.insert(group, partition.files);
+        self.delete_unused_files(context, group);
+    }
+
+    /// Deletes the files of a corrupt replica that was not served.
+    pub(crate) fn delete_damaged_replica(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        identity: PartitionIdentity,
+    ) {
+        self.removed.insert(group, (Uuid::from_bytes(identity.topic_id), identity.partition));
+        let files = PartitionLog::new(&context.store, identity, LogStart::default(), FileLimits::default());
+        context.start_job(JobOwner::RemovedFiles(group), Job::File(files.delete()));
+    }
+
+    /// Moves the files of a removed replica aside once no job works on them.
+    pub(super) fn delete_unused_files(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if let Some(files) = self.in_use.get(&group)
+            && !files.is_busy()
+            && !self.compactor.is_reading(group)
+            && !self.grounds.is_in_use(group)
+            && let Some(files) = self.in_use.remove(&group)
+        {
+            context.start_job(JobOwner::RemovedFiles(group), Job::File(files.delete()));
+        }
+    }
+
+    /// Handles a finished step of deleting a removed replica. After the last step, returns the topic id and
+    /// partition index, for which a new replica may now be created.
+    pub(crate) fn removed_files_done(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        done: FileDone,
+    ) -> Option<(Uuid, i32)> {
+        if let FileDone::Moved(Ok(Some(path))) = done {
+            let job = self.with_pool(context, FileJob::remove_directory(path));
+            context.start_job(JobOwner::RemovedFiles(group), Job::File(job));
+            return None;
+        }
+        files_deleted(context, done);
+        self.removed.remove(&group)
+    }
+}
+
+/// Handles the result of a file deletion step.
+pub(crate) fn files_deleted(context: &mut ShardContext, done: FileDone) {
+    match done {
+        // This is fatal because the old directory remains, so a new topic of the same name could never write
+        // its files.
+        FileDone::Moved(Err(error)) => {
+            context.fail(format!("cannot move aside the files of a deleted partition: {error}"))
+        }
+        FileDone::Unlinked(Err(error @ FilesError::Fatal { .. })) => {
+            context.fail(format!("segment pool: {error}"))
+        }
+        FileDone::Unlinked(Err(error)) => {
+            tracing::warn!(%error, "cannot remove the files of a deleted partition; they remain until the next start");
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,303 @@
+//! Decides which partitions get a direct-write region ("ground"): preallocated space at the end of the active
+//! segment, to which large batches are written directly (core/docs/large-batches.md).
+//!
+//! ```text
+//! write-behind sees large batches ─▶ file synced ─▶ segment recorded in a WAL checkpoint ─▶ blocks allocated ─▶ direct-write region
+//! ```
+//! Each step starts when the previous one has finished and no other job is using the files. A new segment
+//! starts again at the first step. Partitions that receive large batches also reuse files from the segment
+//! pool for their new segments.
+
+use std::collections::BTreeMap;
+
+use chronik_wal::entry::{FlushPoint, LogEntry};
+use chronik_wal::partition::FileJob;
+use chronik_wal::placing::PlacedBehind;
+use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
+
+use super::Storage;
+use crate::context::ShardContext;
+use crate::topics::roll_policy;
+use crate::{Job, JobOwner};
+
+/// Time without large batches after which a partition releases its preallocated space.
+const IDLE_MS: u64 = 30_000;
+
+/// Initial preallocation size. It grows with the bytes of large batches that the partition receives.
+const AHEAD_FIRST_BYTES: u64 = 4 << 20;
+
+/// A shard's total preallocation is at most its spare disk space divided by this number.
+const SPARE_PART: u64 = 4;
+
+/// The direct-write state of the partitions that receive large batches.
+#[derive(Debug, Default)]
+pub(super) struct Grounds {
+    wanted: BTreeMap<RaftGroupId, Wanted>,
+    /// Removed replicas whose files may still receive direct writes. Each is kept until the given WAL write
+    /// is durable.
+    in_use: BTreeMap<RaftGroupId, TurnNumber>,
+    /// Bytes written directly since file syncs were last requested for a checkpoint.
+    placed_bytes: u64,
+    /// The file syncs that the next checkpoint waits for: each Raft group with the index to reach.
+    awaited: Vec<(RaftGroupId, RaftIndex)>,
+    /// When write-behind last wrote a large batch of any partition (monotonic ms).
+    large_at_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Wanted {
+    /// The first checkpoint that includes the active segment, and its WAL write.
+    checkpoint: Option<(TurnNumber, FlushPoint)>,
+    /// When write-behind last wrote a large batch of this partition (monotonic ms).
+    large_at_ms: u64,
+    /// Bytes of all large batches so far.
+    large_bytes: u64,
+}
+
+impl Grounds {
+    /// Records a checkpoint that is part of WAL write `turn`.
+    pub(super) fn checkpoint_written(&mut self, turn: TurnNumber, points: &[(RaftGroupId, FlushPoint)]) {
+        if self.wanted.is_empty() {
+            return;
+        }
+        for (group, point) in points {
+            if let Some(wanted) = self.wanted.get_mut(group)
+                && wanted.checkpoint.is_none_or(|(_, known)| known.segment_base != point.segment_base)
+            {
+                // At position 0 the segment has no batch, so its file may not exist yet.
+                wanted.checkpoint = (point.position > 0).then_some((turn, *point));
+            }
+        }
+    }
+
+    /// Drops the state of a Raft group whose files were reset. No earlier checkpoint covers the new files,
+    /// even if it has a segment with the same base offset.
+    pub(super) fn forget(&mut self, group: RaftGroupId) {
+        self.wanted.remove(&group);
+    }
+
+    /// Returns whether the files of a removed replica must not be moved yet.
+    pub(super) fn is_in_use(&self, group: RaftGroupId) -> bool {
+        self.in_use.contains_key(&group)
+    }
+}
+
+impl Storage {
+    /// Counts the bytes that a WAL write writes directly.
+    pub(crate) fn placed(&mut self, bytes: usize) {
+        self.grounds.placed_bytes += bytes as u64;
+    }
+
+    /// Bounds the amount of directly written data that recovery must read. When that amount reaches the WAL
+    /// size limit, syncs the files and writes a checkpoint. The WAL size limit alone is not enough, because
+    /// one WAL segment can refer to gigabytes of directly written batches.
+    pub(crate) fn keep_starts_short(&mut self, context: &mut ShardContext) {
+        let is_synced = |(group, index): &(RaftGroupId, RaftIndex)| {
+            context.partitions.get(group).is_none_or(|partition| partition.files.synced().index >= *index)
+        };
+        if !self.grounds.awaited.is_empty() {
+            if self.grounds.awaited.iter().all(is_synced) {
+                self.grounds.awaited.clear();
+                self.checkpoint(context);
+            }
+            return;
+        }
+        if self.grounds.placed_bytes < context.wal.kept_bytes() {
+            return;
+        }
+        self.grounds.placed_bytes = 0;
+        let groups: Vec<RaftGroupId> = self.grounds.wanted.keys().copied().collect();
+        for group in groups {
+            if let Some(partition) = context.partitions.get(&group) {
+                let written = partition.files.written().index;
+                self.grounds.awaited.push((group, written));
+                self.flush_soon(context, group, written);
+            }
+        }
+    }
+
+    /// Records that one write-behind job wrote `bytes` bytes of large batches.
+    pub(super) fn large_written(&mut self, context: &ShardContext, group: RaftGroupId, bytes: u64) {
+        if is_large(context, group, bytes) {
+            let wanted = self.grounds.wanted.entry(group).or_default();
+            wanted.large_at_ms = context.now.mono_ms;
+            wanted.large_bytes += bytes;
+            self.grounds.large_at_ms = Some(context.now.mono_ms);
+        }
+    }
+
+    /// Returns whether a new segment created by appending these entries may use a file from the segment pool.
+    pub(super) fn may_use_pool(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        entries: &[LogEntry],
+    ) -> bool {
+        if context.store.cache.pooled_bytes() == 0 || context.space.is_low() {
+            return false;
+        }
+        if is_large(context, group, large_bytes(context, entries)) {
+            // Add the partition to `wanted`, because only partitions in that map later release their unused
+            // space.
+            self.grounds.wanted.entry(group).or_default().large_at_ms = context.now.mono_ms;
+        }
+        self.grounds.wanted.contains_key(&group)
+    }
+
+    /// Makes a deletion move its segment files to the segment pool, if this shard has received large batches
+    /// recently.
+    pub(super) fn with_pool(&self, context: &ShardContext, deletion: FileJob) -> FileJob {
+        let limits = context.limits.segment_pool;
+        let is_recent = |at_ms: u64| at_ms + limits.keep_ms > context.now.mono_ms;
+        if limits.bytes_max == 0 || !self.grounds.large_at_ms.is_some_and(is_recent) {
+            return deletion;
+        }
+        pool_job(context, Some(deletion))
+    }
+
+    /// Takes the next step towards a direct-write region, if the partition receives large batches. Call when
+    /// a job on its files has finished.
+    pub(super) fn prepare_ground(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(wanted) = self.grounds.wanted.get(&group) else { return };
+        let share = context.spare_space() / SPARE_PART / self.grounds.wanted.len() as u64;
+        let ahead_bytes =
+            context.limits.ahead_bytes.min(wanted.large_bytes.max(AHEAD_FIRST_BYTES)).min(share);
+        // A smaller region would be used up before the next allocation, so the batches go through the WAL
+        // instead.
+        if ahead_bytes < context.limits.ahead_bytes.min(AHEAD_FIRST_BYTES / 2) {
+            return;
+        }
+        let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
+        else {
+            return;
+        };
+        if partition.files.is_busy() || self.deletions.is_in_the_way(group) {
+            return;
+        }
+        let (written, synced) = (partition.files.written(), partition.files.synced());
+        let is_named = |point: &FlushPoint| point.segment_base == written.segment_base && point.position > 0;
+        match wanted.checkpoint.filter(|(_, point)| is_named(point)) {
+            Some((turn, _)) if turn <= context.wal.durable_turn() => {}
+            Some(_) => return,
+            None if is_named(&synced) => return self.checkpoint(context),
+            None => return self.flush_soon(context, group, written.index),
+        }
+        if partition.files.allocated_to() < written.position + ahead_bytes / 2 {
+            if let Some(job) = partition.files.allocate_ahead(ahead_bytes) {
+                self.start_file_job(context, group, job);
+            }
+            return;
+        }
+        if context.wal.ground(group).is_some() {
+            return context.wal.extend_ground(group, partition.files.allocated_to());
+        }
+        let policy = roll_policy(&context.snapshot, &partition.config, &partition.name.topic);
+        let Some(ground) = partition.files.ground(&policy) else { return };
+        let pending = tail.entries(written.index.next(), tail.last_index().next(), u64::MAX);
+        context.wal.give_ground(group, ground, pending);
+    }
+
+    /// Releases the preallocated space of partitions that no longer receive large batches, or of all
+    /// partitions if the disk is low on space.
+    pub(super) fn give_back_grounds(&mut self, context: &mut ShardContext) {
+        let is_idle =
+            |wanted: &Wanted| context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms;
+        let idle = self.grounds.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
+        let idle = idle.map(|(group, _)| *group).collect();
+        self.give_back(context, idle);
+    }
+
+    /// At shutdown, truncates the segments that reuse a file from the segment pool, to remove the file's old
+    /// contents after the last record.
+    pub(crate) fn cut_stale_bytes(&mut self, context: &mut ShardContext) {
+        let has_stale =
+            |group: &RaftGroupId| context.partitions.get(group).is_some_and(|p| p.files.has_stale_bytes());
+        let groups = self.grounds.wanted.keys().copied().filter(has_stale).collect();
+        self.give_back(context, groups);
+    }
+
+    fn give_back(&mut self, context: &mut ShardContext, groups: Vec<RaftGroupId>) {
+        for group in groups {
+            context.wal.take_ground(group);
+            if !context.wal.placed(group).is_empty() {
+                continue;
+            }
+            let Some(partition) = context.partitions.get_mut(&group) else {
+                self.grounds.wanted.remove(&group);
+                continue;
+            };
+            if partition.files.is_busy() || self.deletions.is_in_the_way(group) {
+                continue;
+            }
+            self.grounds.wanted.remove(&group);
+            partition.files.set_placed(PlacedBehind::default());
+            if let Some(job) = partition.files.give_back_ahead() {
+                self.start_file_job(context, group, job);
+            }
+        }
+    }
+
+    /// Called before a replica is removed. If direct writes to its files may be pending, keeps the files
+    /// until the WAL write `mark`, which records the removal, is durable.
+    ///
+    /// ORDER: if the removal is not in the WAL after a crash, recovery looks for the directly written batches
+    /// in these files.
+    pub(crate) fn keep_while_written(
+        &mut self,
+        context: &ShardContext,
+        group: RaftGroupId,
+        mark: TurnNumber,
+    ) {
+        if self.grounds.wanted.remove(&group).is_some() && mark > context.wal.durable_turn() {
+            self.grounds.in_use.insert(group, mark);
+        }
+    }
+
+    /// Deletes the files of removed replicas that were kept until WAL write `turn` was durable.
+    pub(super) fn release_grounds(&mut self, context: &mut ShardContext, turn: TurnNumber) {
+        if self.grounds.in_use.is_empty() {
+            return;
+        }
+        let is_free = |(group, mark): (&RaftGroupId, &TurnNumber)| (*mark <= turn).then_some(*group);
+        let free: Vec<RaftGroupId> = self.grounds.in_use.iter().filter_map(is_free).collect();
+        self.grounds.in_use.retain(|_, mark| *mark > turn);
+        free.into_iter().for_each(|group| self.delete_unused_files(context, group));
+    }
+}
+
+/// Bytes of the entries that are large enough to be written directly.
+pub(super) fn large_bytes<'a>(
+    context: &ShardContext,
+    entries: impl IntoIterator<Item = &'a LogEntry>,
+) -> u64 {
+    let lengths = entries.into_iter().map(|entry| entry.data.len() as u64);
+    lengths.filter(|length| *length >= context.wal.placed_bytes_min()).sum()
+}
+
+/// Returns whether a partition should use direct writes, given that one append contained `bytes` bytes of
+/// large batches.
+fn is_large(context: &ShardContext, group: RaftGroupId, bytes: u64) -> bool {
+    bytes * 2 >= context.limits.write_behind_bytes
+        && !context.space.is_low()
+        && group != RaftGroupId::METADATA
+}
+
+/// Deletes files from the segment pool if they are too old or disk space is low. Shard 0 does this for the
+/// whole node.
+pub(super) fn trim_pool(context: &mut ShardContext) {
+    if context.id.0 == 0 && context.store.cache.pooled_bytes() > 0 {
+        let job = pool_job(context, None);
+        context.start_job(JobOwner::Deleted, Job::File(job));
+    }
+}
+
+fn pool_job(context: &ShardContext, deletion: Option<FileJob>) -> FileJob {
+    let limits = &context.limits;
+    FileJob::pool(
+        &context.store,
+        limits.segment_pool,
+        limits.disk_reserve_bytes,
+        context.now.mono_ms,
+        deletion,
+    )
+}

@@ -1,0 +1,170 @@
+//! Stores the producer state of a shard's partitions, and keeps it within its limits.
+//!
+//! When the log start moves, the producer state as of the new log start (the *log start state*) can no longer
+//! be rebuilt from the log. It is therefore stored in the WAL, as part of the Raft group's state. The Raft
+//! group's state is written again at every vote, so a large producer state is moved ("spilled") to a snapshot
+//! file:
+//!
+//! ```text
+//! large state in the WAL ─▶ snapshot file is durable ─▶ the WAL keeps only the transactions that are open at the log start
+//! ```
+//! Invariant: the WAL's copy is complete unless a durable snapshot file at or above the log start exists.
+//! Because the WAL's copy may be incomplete, a Raft snapshot is always built from the state in memory.
+
+use bytes::Bytes;
+use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX, PIECES_FROM};
+use chronik_raft::eraftpb::Message;
+use chronik_wal::partition::ProducerSnapshot;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+
+use super::Storage;
+use crate::context::ShardContext;
+use crate::metrics::limits::Limit;
+use crate::partition::{Partition, encode_start_state};
+
+/// Bytes of a frame reserved for everything other than the producer state.
+const FRAME_RESERVE_BYTES: usize = 2 << 20;
+
+impl Storage {
+    /// Returns the producer state to store in the WAL for a log whose first batch will be at `start`.
+    pub(super) fn start_state(
+        &self,
+        context: &ShardContext,
+        partition: &Partition,
+        start: KafkaOffset,
+    ) -> Bytes {
+        let is_large = partition.producers.snapshot_bytes_max() > context.limits.producer_state_bytes_max;
+        let is_in_file = partition.files.has_kept_snapshot(start) && !self.deletions.is_held(partition.group);
+        match is_in_file || (is_large && is_planted(Bug::ProducerStateCut)) {
+            true if is_large || self.is_start_state_large(context, partition.group) => {
+                encode_start_state(&partition.producers.transactions_below(start), start)
+            }
+            _ => start_state_within(context, partition, start, BODY_BYTES_MAX),
+        }
+    }
+
+    fn is_start_state_large(&self, context: &ShardContext, group: RaftGroupId) -> bool {
+        let bytes = context.driver.state(group).map_or(0, |state| state.snapshot_data.len());
+        group != RaftGroupId::METADATA && bytes > context.limits.producer_state_bytes_max
+    }
+
+    /// Takes the next step towards moving a large producer state from the WAL to a snapshot file.
+    pub(super) fn spill_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if !self.is_start_state_large(context, group) || self.deletions.is_in_the_way(group) {
+            return;
+        }
+        let (Some(partition), Some(state)) = (context.partitions.get(&group), context.driver.state(group))
+        else {
+            return;
+        };
+        let (start, applied) = (state.log_start.base_offset, partition.applied);
+        if partition.files.has_kept_snapshot(start) {
+            // If very many transactions are open at the log start, the WAL's copy would not shrink, so do not
+            // rewrite it.
+            if self.start_state(context, partition, start).len() < state.snapshot_data.len() {
+                self.log_start_moved(context, group, partition.log_start);
+            }
+        } else if partition.files.may_keep_snapshot(partition.high_watermark) {
+            self.write_producer_snapshot(context, group);
+        } else {
+            self.flush_soon(context, group, applied);
+        }
+    }
+
+    /// Called after the partition's files are synced. Writes a producer snapshot if a restart would otherwise
+    /// replay too much, or if a large state in the WAL is waiting to be spilled.
+    pub(super) fn keep_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(partition) = context.partitions.get(&group) else { return };
+        // To bound the cost of snapshots, write one only after at least as many bytes of records as the
+        // snapshot itself takes.
+        let bytes = context.limits.producer_replay_bytes.max(partition.producers.snapshot_bytes_max() as u64);
+        let start = context.driver.log_start(group).unwrap_or_default().base_offset;
+        let is_awaited =
+            self.is_start_state_large(context, group) && !partition.files.has_kept_snapshot(start);
+        if partition.unkept_bytes >= bytes || is_awaited {
+            self.write_producer_snapshot(context, group);
+        }
+    }
+
+    fn write_producer_snapshot(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if context.memory.files_are_full || !self.may_start(context, group) || self.deletions.is_held(group) {
+            return;
+        }
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        let offset = partition.high_watermark;
+        if !partition.files.may_keep_snapshot(offset)
+            || !partition.may_snapshot_producers(context.wal.durable_turn())
+        {
+            return;
+        }
+        let bytes = partition.producers.encode_with_activity().into();
+        if let Some(job) = partition.files.keep_snapshot(ProducerSnapshot { offset, bytes }) {
+            partition.unkept_bytes = 0;
+            self.start_file_job(context, group, job);
+        }
+    }
+}
+
+/// Puts the complete log start state into a Raft snapshot that is about to be sent to `node`.
+pub(crate) fn complete_snapshot(
+    context: &ShardContext,
+    group: RaftGroupId,
+    node: NodeId,
+    message: &mut Message,
+) {
+    let Some(partition) = context.partitions.get(&group).filter(|_| group != RaftGroupId::METADATA) else {
+        return;
+    };
+    let frame_bytes =
+        if context.is_older_than(node, PIECES_FROM) { PIECE_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
+    chronik_raft::replace_snapshot_data(message, |start| {
+        start_state_within(context, partition, start.base_offset, frame_bytes)
+    });
+}
+
+/// Encodes the log start state so that it fits in a frame of `frame_bytes`. The complete state does not fit
+/// if it tracks more than two million batches. In that case only the last batch of each producer is kept. If
+/// the state is still too large, the producers that are not in a transaction are omitted too.
+fn start_state_within(
+    context: &ShardContext,
+    partition: &Partition,
+    start: KafkaOffset,
+    frame_bytes: usize,
+) -> Bytes {
+    let fits = |data: &Bytes| data.len() + FRAME_RESERVE_BYTES <= frame_bytes;
+    let mut state = partition.producers.below(start);
+    let whole = encode_start_state(&state, start);
+    if fits(&whole) {
+        return whole;
+    }
+    let mut producers = state.keep_last_batches();
+    let mut data = encode_start_state(&state, start);
+    if !fits(&data) {
+        let transactions = state.transactions_below(start);
+        producers = state.len() - transactions.len();
+        data = encode_start_state(&transactions, start);
+    }
+    context.limit_hit(Limit::ProducerSnapshot, producers);
+    data
+}
+
+/// Removes the expired producers of a partition. If a producer limit is reached, also evicts producers by the
+/// timestamp of their last record, as Kafka would.
+pub(super) fn expire_producers(context: &mut ShardContext, group: RaftGroupId) {
+    let (wall_ms, is_shard_full) = (context.now.wall_ms, context.has_all_producers());
+    let Some(partition) = context.partitions.get_mut(&group) else { return };
+    partition.producers.expire(wall_ms);
+    if !is_shard_full && !partition.producers.is_full() {
+        return;
+    }
+    let producers = partition.producers.evict_by_timestamp(wall_ms);
+    context.limit_hit(Limit::ProducersEvicted, producers);
+}
+
+/// Counts the producers and aborted transactions of the shard, for its limit and its metrics.
+pub(super) fn count_producers(context: &ShardContext) {
+    let tables = || context.partitions.values().map(|partition| &partition.producers);
+    context.metrics.producers.set(tables().map(|table| table.len() as u64).sum());
+    context.metrics.aborted_transactions.set(tables().map(|table| table.aborted_count() as u64).sum());
+}

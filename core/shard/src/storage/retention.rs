@@ -1,0 +1,73 @@
+//! Time-driven maintenance of partition files: expires segments and producers, unlinks renamed files, and
+//! looks for logs to compact.
+
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::RaftGroupId;
+
+use super::Storage;
+use super::ground::trim_pool;
+use super::producers::{count_producers, expire_producers};
+use crate::context::ShardContext;
+use crate::{Job, JobOwner};
+
+/// Retention is checked at least this often while the disk is low on space.
+const LOW_SPACE_CHECK_MS: u64 = 5_000;
+
+impl Storage {
+    /// Unlinks the renamed files whose deletion delay has passed, and checks retention when it is due.
+    pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
+        // If the disk is low on space, unlink the files without waiting for `file.delete.delay.ms`.
+        let due_ms = if context.space.is_low() { u64::MAX } else { now_ms };
+        for group in &groups {
+            let job = context.partitions.get_mut(group).and_then(|partition| partition.files.tick(due_ms));
+            if let Some(job) = job {
+                let job = self.with_pool(context, job);
+                context.start_job(JobOwner::Deleted, Job::File(job));
+            }
+            if context.serves() {
+                self.spill_producers(context, *group);
+            }
+        }
+        count_producers(context);
+        self.give_back_grounds(context);
+        trim_pool(context);
+        self.look_for_compaction(context);
+        let every_ms = u64::try_from(context.config.log_retention_check_interval_ms).unwrap_or(u64::MAX);
+        let every_ms = if context.is_any_disk_low() { every_ms.min(LOW_SPACE_CHECK_MS) } else { every_ms };
+        if now_ms < self.retention_at_ms.saturating_add(every_ms) {
+            return;
+        }
+        self.retention_at_ms = now_ms;
+        groups.into_iter().for_each(|group| apply_retention(context, group));
+    }
+}
+
+/// Proposes the log start that retention requires, and removes expired producers.
+fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
+    expire_producers(context, group);
+    let wall_ms = context.now.wall_ms;
+    let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
+    let Some(partition) = context.partitions.get_mut(&group) else { return };
+    if !leads || partition.trimming || group == RaftGroupId::METADATA || !partition.config.cleanup_delete {
+        return;
+    }
+    let config = &partition.config;
+    let limit = |value: Option<u64>| value.and_then(|value| i64::try_from(value).ok()).unwrap_or(-1);
+    let candidate = partition.files.retention_candidate(
+        limit(config.retention_bytes),
+        config.retention_ms.unwrap_or(-1),
+        wall_ms,
+        partition.high_watermark,
+    );
+    let Some(start) = candidate.filter(|start| *start > partition.log_start) else { return };
+    partition.trimming = true;
+    tracing::info!(
+        topic = &*partition.name.topic,
+        partition = partition.name.index,
+        log_start = start.0,
+        "deleting old segments because of retention"
+    );
+    context.propose_trim(group, start);
+}

@@ -1,0 +1,151 @@
+//! Frees the oldest WAL segment, with a bounded amount of work per shard step (core/docs/safety.md, rule 4).
+//!
+//! ```text
+//! find data that is only in the oldest segment ─▶ write it to the partition files and sync them, or write it to the WAL again
+//! ─▶ write a checkpoint ─▶ the checkpoint is durable ─▶ release the segment
+//! ```
+//! [`ShardWal::release_oldest`] checks all conditions again, so a bug here can keep a segment too long, but
+//! cannot free it too early.
+//!
+//! [`ShardWal::release_oldest`]: chronik_wal::shard_wal::ShardWal::release_oldest
+
+use chronik_wal::entry::{FlushPoint, LogEntry, LogSink};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::shard_wal::GroupProgress;
+use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
+
+use super::Storage;
+use crate::context::ShardContext;
+
+/// Maximum number of rewrites and flush requests per step.
+const STEP_MAX: usize = 256;
+
+/// If a Raft group's unwritten entries total at most this many bytes, they are written to the WAL again
+/// instead of being flushed to the partition files.
+const COPY_BYTES_MAX: u64 = 1024;
+
+/// Time allowed for files to be written and synced before the oldest segment's dependencies are checked
+/// again.
+const ASK_EVERY_MS: u64 = 5;
+
+/// Maximum bytes of uncommitted entries that are written to the WAL again at once. This is more than a shard
+/// keeps in memory. The WAL segment size would be too small a limit, because with direct writes a segment can
+/// refer to more bytes than it holds.
+const REWRITE_BYTES_MAX: u64 = 1 << 30;
+
+/// The progress of WAL recycling.
+#[derive(Debug, Default)]
+pub struct Recycling {
+    /// The WAL write of the last checkpoint, until it has been used to release a segment.
+    checkpoint: Option<TurnNumber>,
+    /// When the oldest segment's dependencies are checked next. With thousands of Raft groups the check is
+    /// not cheap.
+    ask_at_ms: u64,
+}
+
+impl Storage {
+    /// Advances recycling, if the WAL needs a free segment.
+    pub(crate) fn recycle(&mut self, context: &mut ShardContext) {
+        context.wal.pin(self.is_damage_in_wal(context));
+        if let Some(turn) = self.recycling.checkpoint {
+            if context.wal.durable_turn() < turn {
+                return;
+            }
+            self.recycling.checkpoint = None;
+            match context.wal.release_oldest() {
+                Ok(sequence) => {
+                    tracing::debug!(shard = context.id.0, segment = sequence.0, "WAL segment freed")
+                }
+                Err(reason) => tracing::trace!(shard = context.id.0, %reason, "WAL segment kept"),
+            }
+        }
+        if self.may_recycle(context) && context.now.mono_ms >= self.recycling.ask_at_ms {
+            self.recycling.ask_at_ms = context.now.mono_ms + ASK_EVERY_MS;
+            self.prepare_release(context);
+        }
+    }
+
+    /// When the next step is due, if one is.
+    pub(crate) fn recycle_due_ms(&self, context: &ShardContext) -> Option<u64> {
+        self.may_recycle(context).then_some(self.recycling.ask_at_ms)
+    }
+
+    /// Returns whether to recycle now. While a corrupt partition needs the WAL for its repair, WAL segments
+    /// are kept instead of recycled. If the WAL then reaches twice its size limit, produce requests wait for
+    /// the repair.
+    fn may_recycle(&self, context: &ShardContext) -> bool {
+        context.wal.recycle_wanted() && !self.is_damage_in_wal(context)
+    }
+
+    fn is_damage_in_wal(&self, context: &ShardContext) -> bool {
+        context.damaged.values().any(|damaged| damaged.in_wal)
+    }
+
+    fn prepare_release(&mut self, context: &mut ShardContext) {
+        let (partitions, damaged, driver) = (&context.partitions, &context.damaged, &context.driver);
+        let progress = |group: RaftGroupId| {
+            let partition = partitions.get(&group);
+            let kept = || damaged.get(&group).and_then(|damaged| damaged.flushed);
+            let flushed = partition.map(|p| p.files.synced()).or_else(kept).unwrap_or_default().index;
+            let applied = driver.applied(group).unwrap_or_default();
+            let written = partition.map_or(RaftIndex(0), |p| p.files.written().index);
+            // If a partition has only a few hundred unwritten bytes, report them as uncommitted. They are
+            // then written to the WAL again, which is cheaper than writing and syncing the partition's own
+            // file. This requires all unsynced entries to be in memory, so it applies only if the files have
+            // no unsynced entries.
+            let is_small =
+                partition.is_some_and(|p| p.unwritten_bytes <= COPY_BYTES_MAX) && written == flushed;
+            let committed = if is_small { flushed } else { applied };
+            GroupProgress { flushed, committed }
+        };
+        let needs = context.wal.oldest_needs(&progress, STEP_MAX);
+        if needs.is_empty() || is_planted(Bug::RecycledEarly) {
+            return self.checkpoint(context);
+        }
+        for (group, up_to) in needs.flush {
+            self.flush_soon(context, group, up_to);
+        }
+        for group in needs.rewrite_states {
+            let kept = || context.damaged.get(&group).and_then(|damaged| damaged.state.as_ref());
+            if let Some(state) = context.driver.state(group).or_else(kept) {
+                context.wal.put_state(group, state);
+            }
+        }
+        for (group, range) in needs.rewrite_entries {
+            let commit = context.driver.commit(group).unwrap_or_default();
+            let Some(tail) = context.driver.tail(group) else {
+                let kept = context.damaged.get(&group).map_or(&[][..], |damaged| &damaged.entries);
+                let wanted = kept.iter().filter(|entry| range.contains(&entry.index().0));
+                context.wal.rewrite_frames(group, &wanted.cloned().collect::<Vec<_>>());
+                continue;
+            };
+            let (low, high) = (RaftIndex(*range.start()), RaftIndex(range.end() + 1));
+            if low < tail.first_index() || high > tail.last_index().next() {
+                // The log start has just moved past these entries. They are obsolete once the state with the
+                // new log start is written.
+                continue;
+            }
+            let entries: Vec<LogEntry> = tail.entries(low, high, REWRITE_BYTES_MAX).cloned().collect();
+            context.wal.rewrite_entries(group, commit, &entries);
+        }
+    }
+
+    /// Writes a checkpoint with the synced position of every partition's files.
+    pub(crate) fn checkpoint(&mut self, context: &mut ShardContext) {
+        let damaged = context.damaged.iter().filter_map(|(group, damaged)| Some((*group, damaged.flushed?)));
+        let points: Vec<(RaftGroupId, FlushPoint)> = context
+            .partitions
+            .iter()
+            // The metadata Raft group is in `partitions` before it is created. Recovery must find no trace of
+            // it until then.
+            .filter(|(group, _)| context.driver.contains(**group))
+            .map(|(group, partition)| (*group, partition.files.synced()))
+            .chain(damaged)
+            .collect();
+        context.wal.put_checkpoint(&points);
+        let turn = context.wal.filling_turn();
+        self.recycling.checkpoint = Some(turn);
+        self.compactor.checkpoint_written(turn, &points);
+        self.grounds.checkpoint_written(turn, &points);
+    }
+}

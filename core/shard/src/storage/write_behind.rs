@@ -1,0 +1,361 @@
+//! Write-behind: helper threads write applied entries from Raft's tail to the partition files, in large
+//! chunks.
+//!
+//! Acknowledgements do not wait for write-behind. It is needed only to free memory and WAL space: an entry
+//! may leave the tail once it is in its file, and a WAL segment may be reused once the files that it covers
+//! are synced (`wal_recycling.rs`). A partition is written when it has `write_behind_bytes` of unwritten
+//! entries, when its oldest unwritten entry reaches `write_behind_age_ms`, when memory runs short, or when
+//! recycling requires it.
+//!
+//! ORDER: only applied entries are written, so the files hold only committed entries (core/docs/safety.md,
+//! rule 6). Nothing is written while the files are about to be reset (`deletion_plan.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use chronik_wal::entry::LogEntry;
+use chronik_wal::partition::{FileDone, FileJob, FilesError, ProducerSnapshot, RollPolicy};
+use chronik_wal::types::{RaftGroupId, RaftIndex};
+
+use super::Storage;
+use super::ground::large_bytes;
+use crate::context::ShardContext;
+use crate::memory::MemoryUse;
+use crate::topics::roll_policy;
+use crate::{Job, JobOwner};
+
+/// Maximum number of concurrent jobs on partition files: enough to keep the helper threads busy.
+const FILE_JOBS_MAX: usize = 16;
+
+/// Maximum bytes of entries considered for one append.
+const APPEND_BYTES_MAX: u64 = 8 << 20;
+
+/// For this long after a consumer has read a partition's files, writes to that partition go through the page
+/// cache. That consumer is behind the tail and will soon read the new data. Otherwise the page cache is
+/// useless, and large chunks bypass it.
+///
+/// Measured CPU time per GB with 64 KiB batches: on one node, 2.1 s with the page cache and 1.55 s without;
+/// on three nodes together, 4.25 s with and 3.15 s without.
+const READ_LATELY_MS: u64 = 60_000;
+
+/// Retry delay for file writes after the disk was full.
+const FULL_RETRY_MS: u64 = 1_000;
+
+/// Retry delay for file writes while a deleted topic of the same name still occupies the directory.
+const OCCUPIED_RETRY_MS: u64 = 20;
+
+/// The state of pending and running write-behind jobs.
+#[derive(Debug, Default)]
+pub struct WriteBehind {
+    /// Partitions to be written now.
+    urgent: BTreeSet<RaftGroupId>,
+    /// Partitions with unwritten entries, ordered by the time of their oldest unwritten entry.
+    by_age: BTreeSet<(u64, RaftGroupId)>,
+    /// Partitions whose files are to be synced once they are written up to this index.
+    to_sync: BTreeMap<RaftGroupId, RaftIndex>,
+    in_flight: usize,
+    /// When file jobs are retried after the disk was full.
+    retry_at_ms: Option<u64>,
+    /// Partitions whose file writes found the disk full. Cleared by any successful write.
+    without_room: BTreeSet<RaftGroupId>,
+    /// The partition that was written last, for round-robin order.
+    last: RaftGroupId,
+}
+
+impl WriteBehind {
+    /// Publishes the write-behind state to the memory budget. Call after anything that may have changed it.
+    pub(crate) fn note(&self, memory: &mut MemoryUse) {
+        let has_none = self.urgent.is_empty() && self.by_age.is_empty() && self.to_sync.is_empty();
+        memory.files_are_busy = self.in_flight > 0 || !has_none;
+        memory.files_are_full = !self.without_room.is_empty();
+    }
+
+    /// Returns the urgent partitions in round-robin order, starting after the one written last.
+    fn urgent_in_turn(&self) -> impl Iterator<Item = RaftGroupId> {
+        let after = (Bound::Excluded(self.last), Bound::Unbounded);
+        self.urgent.range(after).chain(self.urgent.range(..=self.last)).copied()
+    }
+
+    /// Drops the state of a removed partition.
+    pub(crate) fn forget(&mut self, group: RaftGroupId) {
+        self.urgent.remove(&group);
+        self.to_sync.remove(&group);
+        self.without_room.remove(&group);
+    }
+}
+
+impl Storage {
+    /// Schedules the write of a Raft group's newly applied entries.
+    pub(crate) fn unwritten(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(partition) = context.partitions.get(&group) else { return };
+        let Some(since_ms) = partition.unwritten_since_ms else { return };
+        if partition.unwritten_bytes >= context.limits.write_behind_bytes {
+            self.write_behind.urgent.insert(group);
+        } else if partition.unwritten_bytes > 0 {
+            // A partition whose only unwritten entry is the empty one that starts a term is not scheduled.
+            // Thousands of empty partitions therefore create no files.
+            self.write_behind.by_age.insert((since_ms, group));
+        }
+        self.write_behind.note(&mut context.memory);
+    }
+
+    /// Schedules the Raft group's files to be written up to an applied entry and synced as soon as possible.
+    pub(crate) fn flush_soon(&mut self, context: &mut ShardContext, group: RaftGroupId, up_to: RaftIndex) {
+        let Some(partition) = context.partitions.get(&group) else { return };
+        if partition.files.written().index < up_to {
+            self.write_behind.urgent.insert(group);
+        }
+        let target = self.write_behind.to_sync.entry(group).or_insert(up_to);
+        *target = up_to.max(*target);
+        self.write_behind.note(&mut context.memory);
+    }
+
+    /// Starts jobs up to the concurrency limit. `is_short` means that clients, or leaders on other nodes, are
+    /// waiting for memory.
+    pub(crate) fn write_files(&mut self, context: &mut ShardContext, is_short: bool) {
+        self.start_file_jobs(context, is_short);
+        self.write_behind.note(&mut context.memory);
+    }
+
+    fn start_file_jobs(&mut self, context: &mut ShardContext, is_short: bool) {
+        self.choose_by_age(context, is_short);
+        if self.write_behind.retry_at_ms.is_some_and(|at_ms| at_ms > context.now.mono_ms) {
+            return;
+        }
+        self.write_behind.retry_at_ms = None;
+        self.deletions.ready().into_iter().for_each(|group| self.start_deletion(context, group));
+        // Start syncs before appends. Otherwise a partition that is written all the time would never be
+        // synced, and its WAL segments would never be freed.
+        let to_sync: Vec<RaftGroupId> = self.write_behind.to_sync.keys().copied().collect();
+        to_sync.into_iter().for_each(|group| self.start_sync(context, group));
+        let free = FILE_JOBS_MAX.saturating_sub(self.write_behind.in_flight);
+        let ready = |group: &RaftGroupId| !context.partitions.get(group).is_some_and(|p| p.files.is_busy());
+        let urgent: Vec<RaftGroupId> = self.write_behind.urgent_in_turn().filter(ready).take(free).collect();
+        urgent.into_iter().for_each(|group| self.start_append(context, group));
+    }
+
+    fn choose_by_age(&mut self, context: &mut ShardContext, is_short: bool) {
+        let short = context.driver.tail_bytes() as u64 > context.limits.tail_bytes_max / 2 || is_short;
+        while let Some((since_ms, group)) = self.write_behind.by_age.first().copied() {
+            let due = since_ms + context.limits.write_behind_age_ms <= context.now.mono_ms;
+            let pressed = short && self.write_behind.urgent.len() < FILE_JOBS_MAX;
+            if !due && !pressed {
+                return;
+            }
+            self.write_behind.by_age.pop_first();
+            self.write_behind.urgent.insert(group);
+        }
+    }
+
+    /// When the oldest unwritten entry is due.
+    pub(crate) fn write_behind_due_ms(&self, context: &ShardContext) -> Option<u64> {
+        let by_age = self.write_behind.by_age.first();
+        let due = by_age.map(|(since_ms, _)| since_ms + context.limits.write_behind_age_ms);
+        [due, self.write_behind.retry_at_ms].into_iter().flatten().min()
+    }
+
+    /// Returns whether a job on the Raft group's files may be started.
+    pub(crate) fn may_start(&self, context: &ShardContext, group: RaftGroupId) -> bool {
+        let busy = context.partitions.get(&group).is_none_or(|partition| partition.files.is_busy());
+        !busy && self.write_behind.in_flight < FILE_JOBS_MAX
+    }
+
+    fn start_append(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        if !context.partitions.contains_key(&group) {
+            return self.write_behind.forget(group);
+        }
+        if !self.may_start(context, group) || self.deletions.is_in_the_way(group) {
+            return;
+        }
+        self.write_behind.urgent.remove(&group);
+        let (Some(partition), Some(tail)) = (context.partitions.get(&group), context.driver.tail(group))
+        else {
+            return;
+        };
+        let written = partition.files.written().index;
+        let entries: Vec<LogEntry> =
+            tail.entries(written.next(), partition.applied.next(), APPEND_BYTES_MAX).cloned().collect();
+        let uses_pool = self.may_use_pool(context, group, &entries);
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        partition.files.set_uses_pool(uses_pool);
+        let config = &partition.config;
+        let jitter_ms = jitter(group, written.0, config.segment_jitter_ms);
+        let policy = roll_policy(&context.snapshot, config, &partition.name.topic);
+        let policy = RollPolicy { jitter_ms, ..policy };
+        let offset = partition.high_watermark;
+        let producers = &partition.producers;
+        // Write a producer snapshot even if there are no producers, because recovery replays the log from the
+        // newest snapshot. If the producer state is large, it is not written with every segment
+        // (`producers.rs`).
+        let is_small = producers.snapshot_bytes_max() <= context.limits.producer_state_bytes_max;
+        let may_snapshot = is_small && partition.may_snapshot_producers(context.wal.durable_turn());
+        let mut snapshot = |_| {
+            may_snapshot.then(|| ProducerSnapshot { offset, bytes: producers.encode_with_activity().into() })
+        };
+        let read_at_ms = partition.files_read_at_ms;
+        let is_read = read_at_ms.is_some_and(|at_ms| at_ms + READ_LATELY_MS > context.now.mono_ms);
+        partition.files.set_past_cache(!is_read);
+        partition.files.set_placed(context.wal.placed(group));
+        let job = partition.files.append(&entries, policy, context.now.wall_ms, &mut snapshot);
+        if partition.files.is_closing_segment() {
+            context.wal.take_ground(group);
+        }
+        self.write_behind.last = group;
+        match job {
+            Some(job) => self.start_file_job(context, group, job),
+            // The entries that were waiting to be written no longer exist.
+            None => drop(self.write_behind.without_room.remove(&group)),
+        }
+    }
+
+    fn start_sync(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(partition) = context.partitions.get_mut(&group) else {
+            return self.write_behind.forget(group);
+        };
+        let target = self.write_behind.to_sync.get(&group).copied().unwrap_or_default();
+        if partition.files.written().index < target || partition.files.is_busy() {
+            return;
+        }
+        if self.write_behind.in_flight >= FILE_JOBS_MAX {
+            return;
+        }
+        self.write_behind.to_sync.remove(&group);
+        if let Some(job) = partition.files.sync() {
+            self.start_file_job(context, group, job);
+        }
+    }
+
+    /// Starts a job that modifies a partition's files. Its result goes to [`Storage::files_done`].
+    pub(crate) fn start_file_job(&mut self, context: &mut ShardContext, group: RaftGroupId, job: FileJob) {
+        self.write_behind.in_flight += 1;
+        context.start_job(JobOwner::Files(group), Job::File(job));
+    }
+
+    /// Handles a finished append, sync or deletion.
+    pub(crate) fn files_done(&mut self, context: &mut ShardContext, group: RaftGroupId, done: FileDone) {
+        self.file_job_done(context, group, done);
+        self.write_behind.note(&mut context.memory);
+    }
+
+    fn file_job_done(&mut self, context: &mut ShardContext, group: RaftGroupId, done: FileDone) {
+        self.write_behind.in_flight -= 1;
+        if let Some(files) = self.in_use.get_mut(&group) {
+            // The partition is deleted, so the result of its last job is irrelevant.
+            let _ = files.finished(done);
+            return self.delete_unused_files(context, group);
+        }
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        let before = partition.files.written().index;
+        context.metrics.segments_reused.add(u64::from(partition.files.has_taken_from_pool()));
+        let dropped = matches!(done, FileDone::Dropped(_));
+        let synced = matches!(done, FileDone::Synced(_));
+        let allocated = matches!(done, FileDone::Allocated(_));
+        let replaced = matches!(done, FileDone::Replaced(_));
+        match partition.files.finished(done) {
+            Ok(()) if dropped => {
+                self.write_behind.without_room.remove(&group);
+                return self.segments_deleted(context, group);
+            }
+            Ok(()) if replaced => {
+                let job = partition.files.settle_replacement();
+                self.start_file_job(context, group, job);
+                return self.segments_replaced(context, group);
+            }
+            Ok(()) if synced => {
+                self.keep_producers(context, group);
+                return self.prepare_ground(context, group);
+            }
+            Ok(()) if allocated => return self.prepare_ground(context, group),
+            // Without preallocation, large batches go through the WAL like all others.
+            Err(FilesError::NoSpace { .. }) if allocated => return,
+            Ok(()) => {}
+            Err(FilesError::NoSpace { .. }) => {
+                tracing::warn!(
+                    group = group.0,
+                    "no disk space for partition files; produce requests wait, while reads and deletes \
+                     continue"
+                );
+                self.write_behind.without_room.insert(group);
+                return self.try_files_again(context, group, dropped, FULL_RETRY_MS);
+            }
+            Err(FilesError::Occupied { .. }) => {
+                return self.try_files_again(context, group, dropped, OCCUPIED_RETRY_MS);
+            }
+            Err(error) => return context.fail(format!("partition files of group {group}: {error}")),
+        }
+        let written = partition.files.written().index;
+        if written > before {
+            self.write_behind.without_room.clear();
+            self.written(context, group, before, written);
+            self.delete_closed_segments(context, group);
+            self.prepare_ground(context, group);
+        }
+    }
+
+    /// Schedules a retry of a job that failed without changing anything.
+    fn try_files_again(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        dropping: bool,
+        after_ms: u64,
+    ) {
+        self.write_behind.retry_at_ms = Some(context.now.mono_ms + after_ms);
+        if dropping {
+            self.deletions.failed(group);
+        } else {
+            self.write_behind.urgent.insert(group);
+        }
+    }
+
+    /// Resumes writing from the tail after the files were reset.
+    pub(crate) fn write_anew(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
+        else {
+            return;
+        };
+        let written = partition.files.written().index;
+        let rest = tail.entries(written.next().max(tail.first_index()), partition.applied.next(), u64::MAX);
+        partition.unwritten_bytes = rest.map(|entry| entry.data.len() as u64).sum();
+        self.write_behind.urgent.insert(group);
+    }
+
+    /// Records that the files hold the log up to `written`, so the tail may evict those entries.
+    fn written(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        before: RaftIndex,
+        written: RaftIndex,
+    ) {
+        let Some(tail) = context.driver.tail(group) else { return };
+        // The log start may have moved meanwhile and removed entries from the tail.
+        let low = before.next().max(tail.first_index());
+        let entries = || tail.entries(low, written.next().max(low), u64::MAX);
+        let bytes: u64 = entries().map(|entry| entry.data.len() as u64).sum();
+        let large_bytes = large_bytes(context, entries());
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        let placed = context.wal.written_to_files(group, written);
+        context.metrics.file_bytes.add(bytes - placed);
+        partition.unwritten_bytes = partition.unwritten_bytes.saturating_sub(bytes);
+        let rest = partition.applied > written;
+        partition.unwritten_since_ms = rest.then_some(context.now.mono_ms);
+        context.driver.release(group, written);
+        self.large_written(context, group, large_bytes);
+        if self.write_behind.to_sync.get(&group).is_some_and(|target| *target > written) {
+            self.write_behind.urgent.insert(group);
+        } else if rest {
+            self.unwritten(context, group);
+        }
+    }
+}
+
+/// Returns a partition's jitter within `segment.jitter.ms`. It is deterministic for a segment, and differs
+/// for the next one.
+fn jitter(group: RaftGroupId, index: u64, max_ms: u64) -> i64 {
+    if max_ms == 0 {
+        return 0;
+    }
+    let mixed = (group.0 ^ index.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+    i64::try_from(mixed % max_ms).unwrap_or(0)
+}

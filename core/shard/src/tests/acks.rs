@@ -1,0 +1,216 @@
+//! Tests of acknowledgement with acks=1 and acks=all, and of the ISR.
+
+use bytes::BytesMut;
+use chronik_core_config::layers::ConfigMap;
+use chronik_net_codec::ErrorCode;
+
+use super::*;
+use crate::message::*;
+use crate::report::ReportScope;
+
+fn value() -> BytesMut {
+    records_of(&[b"value"], WALL_MS)
+}
+
+fn with_lag_ms(ms: &str) -> Cluster {
+    let configs = ConfigMap::from([("replica.lag.time.max.ms".to_owned(), ms.to_owned())]);
+    Cluster::with(&Setup { configs, ..Setup::default() })
+}
+
+#[test]
+fn acks_1_is_answered_from_the_leaders_disk_alone() {
+    let (mut cluster, group, leader) = Cluster::led();
+    cluster.isolate(leader);
+    cluster[leader].hold_turns = true;
+    let call = cluster.ask_produce(leader, group, value(), Acks::Leader);
+    let all = cluster.ask_produce(leader, group, value(), Acks::All);
+    cluster.settle();
+    assert!(cluster.produced(leader, call).is_none(), "acks=1 waits for the leader's disk");
+    cluster[leader].hold_turns = false;
+    cluster[leader].write_turn();
+    cluster.settle();
+    let outcome = cluster.produced(leader, call).expect("the batch is on the leader's disk");
+    assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 0));
+    assert_eq!(
+        cluster.high_watermark(leader, group),
+        0,
+        "consumers cannot read the batch before it is committed"
+    );
+    assert!(cluster.produced(leader, all).is_none());
+}
+
+#[test]
+fn acks_1_fails_when_leadership_is_lost() {
+    let (mut cluster, group, leader) = Cluster::led();
+    cluster[leader].hold_turns = true;
+    let call = cluster.ask_produce(leader, group, value(), Acks::Leader);
+    cluster.settle();
+    cluster.isolate(leader);
+    cluster.advance(1_500);
+    let outcome = cluster.produced(leader, call).expect("answered");
+    assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
+}
+
+#[test]
+fn acks_all_waits_for_as_many_disks_as_the_topic_wants() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.leader(group);
+    let slow = cluster.others(leader)[0];
+    cluster[slow].hold_turns = true;
+    let call = cluster.ask_produce(leader, group, value(), Acks::All);
+    cluster.settle();
+    assert_eq!(cluster.high_watermark(leader, group), 1, "a quorum has the batch");
+    assert!(cluster.produced(leader, call).is_none(), "min.insync.replicas=3 requires the third disk");
+    cluster[slow].hold_turns = false;
+    cluster[slow].write_turn();
+    cluster.settle();
+    assert_eq!(
+        cluster.produced(leader, call).expect("the batch is on all three disks").error,
+        ErrorCode::None
+    );
+}
+
+#[test]
+fn produce_is_rejected_before_the_append_while_the_isr_is_too_small() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.leader(group);
+    assert_eq!(cluster.in_sync(leader, group), [1, 2, 3]);
+    let gone = cluster.others(leader)[0];
+    cluster.kill(gone, true);
+    let outcome = cluster.produce(leader, group, value(), Acks::All);
+    assert_eq!(outcome.error, ErrorCode::NotEnoughReplicas);
+    assert_eq!(
+        cluster[leader].shard.context.driver.log_end_offset(group).map(|end| end.0),
+        Some(0),
+        "the rejected batch is not appended"
+    );
+    assert_eq!(cluster.produce(leader, group, value(), Acks::Leader).error, ErrorCode::None);
+    cluster.restart(gone);
+    cluster.wait_until("the restarted follower rejoins the ISR", |cluster| {
+        cluster.in_sync(leader, group).len() == 3
+    });
+    assert_eq!(cluster.high_watermark(gone, group), 1, "the restarted follower has caught up");
+    assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
+}
+
+#[test]
+fn min_insync_replicas_is_capped_at_the_replica_count() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "5")]);
+    let leader = cluster.leader(group);
+    let figures = |cluster: &Cluster| {
+        let totals = cluster[leader].shard.report(&ReportScope::default()).totals;
+        (totals.under_min_isr, totals.at_min_isr)
+    };
+    assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::None);
+    assert_eq!(figures(&cluster), (0, 1));
+    let slow = cluster.others(leader)[0];
+    cluster[slow].hold_turns = true;
+    let call = cluster.ask_produce(leader, group, value(), Acks::All);
+    cluster.settle();
+    assert!(cluster.produced(leader, call).is_none(), "all three replicas are required");
+    cluster[slow].hold_turns = false;
+    cluster[slow].write_turn();
+    cluster.settle();
+    assert_eq!(
+        cluster.produced(leader, call).expect("the batch is on all three disks").error,
+        ErrorCode::None
+    );
+    cluster.kill(slow, true);
+    cluster.settle();
+    assert_eq!(figures(&cluster), (1, 0));
+    assert_eq!(cluster.produce(leader, group, value(), Acks::All).error, ErrorCode::NotEnoughReplicas);
+}
+
+#[test]
+fn isr_shrinking_after_the_append_fails_the_request() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.leader(group);
+    let gone = cluster.others(leader)[0];
+    cluster[gone].hold_turns = true;
+    let call = cluster.ask_produce(leader, group, value(), Acks::All);
+    cluster.settle();
+    cluster.kill(gone, true);
+    cluster.settle();
+    let outcome = cluster.produced(leader, call).expect("the request fails instead of waiting");
+    assert_eq!(outcome.error, ErrorCode::NotEnoughReplicasAfterAppend);
+    assert_eq!(cluster.high_watermark(leader, group), 1);
+}
+
+#[test]
+fn a_follower_that_lags_too_long_is_out_of_sync_until_it_has_caught_up() {
+    let mut cluster = with_lag_ms("2000");
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let leader = cluster.leader(group);
+    let silent = cluster.others(leader)[0];
+    cluster.pause(silent);
+    for _ in 0..15 {
+        cluster.produce(leader, group, value(), Acks::All);
+        cluster.advance(100);
+    }
+    assert_eq!(cluster.in_sync(leader, group).len(), 3, "replica.lag.time.max.ms has not passed yet");
+    cluster.advance(1_000);
+    assert!(!cluster.in_sync(leader, group).contains(&silent));
+    assert_eq!(cluster.in_sync(leader, group).len(), 2);
+    cluster.resume(silent);
+    cluster.wait_until("the follower rejoins the ISR", |cluster| cluster.in_sync(leader, group).len() == 3);
+    assert_eq!(cluster.high_watermark(silent, group), 15);
+}
+
+#[test]
+fn a_follower_that_is_always_a_little_behind_is_in_sync() {
+    let mut cluster = with_lag_ms("1000");
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let leader = cluster.leader(group);
+    let slow = cluster.others(leader)[0];
+    for _ in 0..20 {
+        cluster[slow].hold_turns = true;
+        cluster.produce(leader, group, value(), Acks::All);
+        cluster.advance(80);
+        cluster[slow].hold_turns = false;
+        cluster[slow].write_turn();
+        cluster.ask_produce(leader, group, value(), Acks::All);
+        cluster.advance(20);
+        assert_eq!(cluster.in_sync(leader, group).len(), 3);
+    }
+}
+
+#[test]
+fn quiescent_group_stays_in_sync_while_the_peer_connection_is_up() {
+    let mut cluster = with_lag_ms("2000");
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let leader = cluster.leader(group);
+    cluster.produce(leader, group, value(), Acks::All);
+    cluster.advance(10_000);
+    assert_eq!(cluster.in_sync(leader, group).len(), 3);
+    let quiet = cluster.others(leader)[0];
+    cluster.cut(leader, quiet);
+    cluster.notice_down(chronik_wal::types::NodeId(quiet), false);
+    cluster.advance(1_900);
+    if cluster.leader(group) == leader {
+        assert_eq!(cluster.in_sync(leader, group).len(), 3);
+        cluster.advance(500);
+        assert_eq!(cluster.in_sync(leader, group).len(), 2);
+    }
+}
+
+#[test]
+fn commit_sends_no_message_and_followers_learn_it_from_the_next_heartbeat() {
+    let (mut cluster, group, leader) = Cluster::led();
+    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
+    let counted = sent.clone();
+    cluster.lose = Some(Box::new(move |_, _, message| {
+        counted.set(
+            counted.get()
+                + usize::from(matches!(message, PeerMessage::Raft { group: of, .. } if *of == group)),
+        );
+        false
+    }));
+    (0..10).for_each(|_| drop(cluster.produce(leader, group, value(), Acks::All)));
+    assert_eq!(sent.get(), 10 * 4, "an append to each follower, and its response");
+    cluster.advance(60);
+    assert_eq!([1, 2, 3].map(|node| cluster.high_watermark(node, group)), [10; 3]);
+}

@@ -1,0 +1,425 @@
+//! A test cluster of three nodes with one shard each. Messages between nodes are delivered immediately and in
+//! order, unless the connection is cut or the receiver is down or paused.
+//!
+//! Time advances only through [`Cluster::advance`]. Nodes are identified by their ids, starting at 1.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use chronik_net_codec::ErrorCode;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::disk::SimDisk;
+use chronik_wal::disk::sim::Survival;
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+
+use super::{Rig, Setup, TOPIC, WALL_MS, creation_of, fetch_of, offsets_in, slice};
+use crate::controller::{ControllerReply, ControllerRequest};
+use crate::message::*;
+use crate::{Event, Now};
+
+/// Maximum time that [`Cluster`] waits for a condition that may need elections.
+const PATIENCE_MS: u64 = 10_000;
+
+/// Decides whether a message from one node to another is dropped.
+pub(crate) type Loss = Box<dyn FnMut(NodeId, NodeId, &PeerMessage) -> bool>;
+
+/// A message in transit: sender, receiver and content.
+type OnTheWay = (NodeId, NodeId, PeerMessage);
+
+/// The nodes, the connections between them, and their shared clock.
+pub(crate) struct Cluster {
+    pub(crate) nodes: Vec<Rig>,
+    pub(crate) now: Now,
+    down: BTreeSet<NodeId>,
+    /// Nodes that are paused, as by SIGSTOP. Messages for them are queued.
+    paused: BTreeSet<NodeId>,
+    cut: BTreeSet<(NodeId, NodeId)>,
+    mail: VecDeque<OnTheWay>,
+    /// Messages for which this returns true are dropped.
+    pub(crate) lose: Option<Loss>,
+}
+
+impl Index<i32> for Cluster {
+    type Output = Rig;
+
+    fn index(&self, node: i32) -> &Rig {
+        &self.nodes[node as usize - 1]
+    }
+}
+
+impl IndexMut<i32> for Cluster {
+    fn index_mut(&mut self, node: i32) -> &mut Rig {
+        &mut self.nodes[node as usize - 1]
+    }
+}
+
+impl Cluster {
+    /// Creates three nodes and waits for an active controller.
+    pub(crate) fn new() -> Self {
+        Self::with(&Setup::default())
+    }
+
+    /// Creates a cluster with a single-partition topic. Also returns the partition's Raft group and leader.
+    pub(crate) fn led() -> (Self, RaftGroupId, i32) {
+        let mut cluster = Self::new();
+        let group = cluster.topic(TOPIC, 1, &[]);
+        let leader = cluster.leader(group);
+        (cluster, group, leader)
+    }
+
+    /// Like [`Cluster::new`], with this setup for each node.
+    pub(crate) fn with(setup: &Setup) -> Self {
+        let mut cluster = Self::start(setup);
+        cluster.leader(RaftGroupId::METADATA);
+        cluster
+    }
+
+    /// Like [`Cluster::with`], but returns before any node has run.
+    pub(crate) fn start(setup: &Setup) -> Self {
+        let now = Now { mono_ms: 1_000_000, wall_ms: WALL_MS };
+        let names: Vec<NodeId> = (1..=3).map(NodeId).collect();
+        let start = |node: &NodeId| {
+            let setup = Setup { node: *node, cluster: names.clone(), ..setup.clone() };
+            let seed = node.0 as u64;
+            Rig::start(Arc::new(SimDisk::new(seed)), setup, now, seed)
+        };
+        let nodes = names.iter().map(start).collect();
+        let mut cluster = Self {
+            nodes,
+            now,
+            down: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            cut: BTreeSet::new(),
+            mail: VecDeque::new(),
+            lose: None,
+        };
+        for node in &names {
+            cluster.links_up(*node);
+        }
+        cluster
+    }
+
+    /// Restarts a killed node with an empty disk.
+    pub(crate) fn restart_wiped(&mut self, node: i32) {
+        assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
+        let place = node as usize - 1;
+        let killed = self.nodes.remove(place);
+        let disks = killed.setup.disks + 1;
+        let setup = Setup { fresh: true, disks, ..killed.setup };
+        let seed = 100 * disks + node as u64;
+        let wiped = Rig::start(Arc::new(SimDisk::new(seed)), setup, self.now, seed);
+        self.nodes.insert(place, wiped);
+        self.links_up(NodeId(node));
+    }
+
+    fn runs(&self, node: NodeId) -> bool {
+        !self.down.contains(&node) && !self.paused.contains(&node)
+    }
+
+    /// The ids of all nodes.
+    pub(crate) fn names(&self) -> Vec<i32> {
+        (1..=self.nodes.len() as i32).collect()
+    }
+
+    fn links_up(&mut self, node: NodeId) {
+        for other in self.names().into_iter().map(NodeId) {
+            if other != node && !self.down.contains(&other) {
+                self[node.0].handle(Event::NodeUp(other));
+                self[other.0].handle(Event::NodeUp(node));
+            }
+        }
+    }
+
+    // --- faults
+
+    /// Cuts the power of a node. If `noticed`, the other nodes immediately see that its port refuses
+    /// connections.
+    pub(crate) fn kill(&mut self, node: i32, noticed: bool) {
+        let node = NodeId(node);
+        self.down.insert(node);
+        self.mail.retain(|(from, to, _)| *from != node && *to != node);
+        if noticed {
+            self.notice_down(node, true);
+        }
+    }
+
+    /// Tells the other nodes that their connections to a node are down.
+    pub(crate) fn notice_down(&mut self, node: NodeId, refused: bool) {
+        for other in self.names().into_iter().map(NodeId) {
+            if other != node && !self.down.contains(&other) {
+                self[other.0].handle(Event::NodeDown { node, refused });
+            }
+        }
+    }
+
+    /// Restarts a killed node with only the data that was synced.
+    pub(crate) fn restart(&mut self, node: i32) {
+        self.start_again(node, Survival::SyncedOnly);
+    }
+
+    /// Restarts a killed node as if only its process had died, so unsynced data survives.
+    pub(crate) fn restart_process(&mut self, node: i32) {
+        self.start_again(node, Survival::All);
+    }
+
+    fn start_again(&mut self, node: i32, survival: Survival) {
+        assert!(self.down.remove(&NodeId(node)), "the node must have been killed");
+        let place = node as usize - 1;
+        let killed = self.nodes.remove(place);
+        self.nodes.insert(place, killed.crash_at(self.now, survival));
+        self.links_up(NodeId(node));
+    }
+
+    /// Pauses a node.
+    pub(crate) fn pause(&mut self, node: i32) {
+        self.paused.insert(NodeId(node));
+    }
+
+    /// Resumes a paused node. Its queued messages are still waiting, and its clock jumps to the present.
+    pub(crate) fn resume(&mut self, node: i32) {
+        assert!(self.paused.remove(&NodeId(node)), "the node must have been paused");
+        let now = self.now;
+        self[node].now = now;
+    }
+
+    /// Silently drops all messages between two nodes.
+    pub(crate) fn cut(&mut self, one: i32, other: i32) {
+        self.cut.insert((NodeId(one), NodeId(other)));
+        self.cut.insert((NodeId(other), NodeId(one)));
+    }
+
+    /// Silently drops all messages to and from a node.
+    pub(crate) fn isolate(&mut self, node: i32) {
+        self.names().into_iter().filter(|other| *other != node).for_each(|other| self.cut(node, other));
+    }
+
+    /// Restores all connections.
+    pub(crate) fn heal(&mut self) {
+        self.cut.clear();
+    }
+
+    // --- time
+
+    /// Runs one step on each running node and delivers the messages. Returns true if anything happened.
+    pub(crate) fn step(&mut self) -> bool {
+        let mut worked = false;
+        for node in self.names() {
+            if self.runs(NodeId(node)) {
+                worked |= self[node].step();
+                for PeerOut { node: to, message } in std::mem::take(&mut self[node].peer) {
+                    self.post(NodeId(node), to, message);
+                }
+            }
+        }
+        worked | self.deliver()
+    }
+
+    fn post(&mut self, from: NodeId, to: NodeId, message: PeerMessage) {
+        let lost = self.lose.as_mut().is_some_and(|lose| lose(from, to, &message));
+        if !lost && !self.cut.contains(&(from, to)) && !self.down.contains(&to) {
+            self.mail.push_back((from, to, message));
+        }
+    }
+
+    fn deliver(&mut self) -> bool {
+        let mut delivered = false;
+        for (from, to, message) in std::mem::take(&mut self.mail) {
+            if self.paused.contains(&to) {
+                self.mail.push_back((from, to, message));
+                continue;
+            }
+            delivered = true;
+            self[to.0].handle(Event::Peer { from, message });
+        }
+        delivered
+    }
+
+    /// Runs until there is no work left at the current time.
+    pub(crate) fn settle(&mut self) {
+        for _ in 0..100_000 {
+            if !self.step() {
+                return;
+            }
+        }
+        panic!("the cluster never becomes idle");
+    }
+
+    /// Lets time pass, from one deadline to the next.
+    pub(crate) fn advance(&mut self, ms: u64) {
+        let end = self.now.mono_ms + ms;
+        self.settle();
+        while self.now.mono_ms < end {
+            let running = self.nodes.iter().filter(|rig| self.runs(rig.setup.node));
+            let due = running.filter_map(|rig| rig.shard.next_deadline_ms()).min().unwrap_or(end);
+            let next = due.clamp(self.now.mono_ms + 1, end);
+            self.now.wall_ms += (next - self.now.mono_ms) as i64;
+            self.now.mono_ms = next;
+            let now = self.now;
+            for node in self.names() {
+                if self.runs(NodeId(node)) {
+                    self[node].now = now;
+                }
+            }
+            self.settle();
+        }
+    }
+
+    /// Advances time until the condition holds.
+    pub(crate) fn wait_until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
+        self.settle();
+        let end_ms = self.now.mono_ms + PATIENCE_MS;
+        while !holds(self) {
+            assert!(self.now.mono_ms < end_ms, "timed out waiting until {what}");
+            self.advance(5);
+        }
+    }
+
+    // --- queries and requests
+
+    /// Waits until a running node leads the Raft group, and returns that node.
+    pub(crate) fn leader(&mut self, group: RaftGroupId) -> i32 {
+        self.wait_until("the Raft group has a leader", |cluster| cluster.leader_now(group).is_some());
+        self.leader_now(group).expect("the Raft group has a leader")
+    }
+
+    /// Returns the running node that leads the Raft group in the newest term.
+    pub(crate) fn leader_now(&self, group: RaftGroupId) -> Option<i32> {
+        let leading = self.nodes.iter().filter(|rig| self.runs(rig.setup.node)).filter_map(|rig| {
+            match rig.shard.context.driver.leadership(group) {
+                Some(Leadership::Leader { term }) => Some((term, rig.setup.node.0)),
+                _ => None,
+            }
+        });
+        leading.max().map(|(_, node)| node)
+    }
+
+    /// Returns the running nodes other than `node`.
+    pub(crate) fn others(&self, node: i32) -> Vec<i32> {
+        let names = self.names().into_iter();
+        names.filter(|other| *other != node && self.runs(NodeId(*other))).collect()
+    }
+
+    /// Returns the partition's high watermark on a node; −1 if the node has no replica.
+    pub(crate) fn high_watermark(&self, node: i32, group: RaftGroupId) -> i64 {
+        self[node].shard.context.partitions.get(&group).map_or(-1, |partition| partition.high_watermark.0)
+    }
+
+    /// Returns the ISR according to the leader.
+    pub(crate) fn in_sync(&self, leader: i32, group: RaftGroupId) -> Vec<i32> {
+        let nodes = self[leader].shard.context.partitions[&group].in_sync.nodes();
+        let mut nodes: Vec<i32> = nodes.iter().map(|node| node.0).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    /// Creates a topic with replicas on all nodes, and waits until its partitions have leaders.
+    pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
+        self.topic_of(name, partitions, 3, configs)
+    }
+
+    /// Sends a request to the active controller.
+    pub(crate) fn admin(&mut self, request: ControllerRequest) -> ControllerReply {
+        let controller = self.leader(RaftGroupId::METADATA);
+        match self.answer(controller, Request::Controller { request: Box::new(request), timeout_ms: 10_000 })
+        {
+            Reply::Controller(reply) => *reply,
+            other => panic!("expected a controller reply, got {other:?}"),
+        }
+    }
+
+    /// Like [`Cluster::topic`], with `replicas` replicas per partition.
+    pub(crate) fn topic_of(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        replicas: i16,
+        configs: &[(&str, &str)],
+    ) -> RaftGroupId {
+        let controller = self.leader(RaftGroupId::METADATA);
+        let request = creation_of(name, partitions, replicas, configs);
+        let Reply::Controller(reply) = self.answer(controller, request) else {
+            panic!("expected a controller reply")
+        };
+        let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a CreateTopics response") };
+        assert_eq!(made.topics[0].error_code, 0, "{made:?}");
+        let groups: Vec<RaftGroupId> =
+            (0..partitions).map(|number| self[controller].group(name, number as usize)).collect();
+        for group in &groups {
+            self.leader(*group);
+        }
+        groups[0]
+    }
+
+    /// Sends a request to a node and waits for the reply.
+    pub(crate) fn answer(&mut self, node: i32, request: Request) -> Reply {
+        let call = self[node].ask(request);
+        self.answer_to(node, call)
+    }
+
+    /// Waits for the reply to an earlier request.
+    pub(crate) fn answer_to(&mut self, node: i32, call: Call) -> Reply {
+        let answered = |cluster: &Self| cluster[node].replies.iter().any(|(asked, _)| *asked == call);
+        self.wait_until("the request is answered", answered);
+        self[node].take(call).expect("the request is answered")
+    }
+
+    /// Produces to a node.
+    pub(crate) fn produce(
+        &mut self,
+        node: i32,
+        group: RaftGroupId,
+        records: BytesMut,
+        acks: Acks,
+    ) -> ProduceOutcome {
+        match self.answer(node, Request::Produce(slice(vec![(group, records)], acks))) {
+            Reply::Produce(mut outcomes) => outcomes.remove(0),
+            other => panic!("expected a Produce reply, got {other:?}"),
+        }
+    }
+
+    /// Sends a produce request to a node. The reply comes in a later step.
+    pub(crate) fn ask_produce(
+        &mut self,
+        node: i32,
+        group: RaftGroupId,
+        records: BytesMut,
+        acks: Acks,
+    ) -> Call {
+        self[node].ask(Request::Produce(slice(vec![(group, records)], acks)))
+    }
+
+    /// The outcome of [`Cluster::ask_produce`], if there is one.
+    pub(crate) fn produced(&mut self, node: i32, call: Call) -> Option<ProduceOutcome> {
+        match self[node].take(call)? {
+            Reply::Produce(mut outcomes) => Some(outcomes.remove(0)),
+            other => panic!("expected a Produce reply, got {other:?}"),
+        }
+    }
+
+    /// Fetches from a node, without waiting for more records.
+    pub(crate) fn fetch(&mut self, node: i32, group: RaftGroupId, offset: i64) -> FetchOutcome {
+        match self.answer(node, Request::Fetch(fetch_of(&[(group, offset)], 0))) {
+            Reply::Fetch(mut outcomes) => outcomes.remove(0),
+            other => panic!("expected a Fetch reply, got {other:?}"),
+        }
+    }
+
+    /// The offsets of all records from `from` to the high watermark, read from the leader piece by piece.
+    pub(crate) fn read_all(&mut self, group: RaftGroupId, from: i64) -> Vec<i64> {
+        let mut all = Vec::new();
+        let mut next = from;
+        loop {
+            let leader = self.leader(group);
+            let outcome = self.fetch(leader, group, next);
+            assert_eq!(outcome.error, ErrorCode::None);
+            if KafkaOffset(next) >= outcome.high_watermark {
+                return all;
+            }
+            let found = offsets_in(&outcome.records).into_iter().filter(|offset| *offset >= next);
+            all.extend(found);
+            next = all.last().expect("a fetch below the high watermark returns records") + 1;
+        }
+    }
+}

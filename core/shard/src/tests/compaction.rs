@@ -1,0 +1,370 @@
+//! Tests of compacted topics: the records that remain after a round, on one node and on three, including
+//! replicas that were down meanwhile.
+
+use bytes::{Bytes, BytesMut};
+use chronik_core_config::layers::ConfigMap;
+use chronik_core_config::topic::TopicConfig;
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_core_metadata::snapshot::SnapshotBuilder;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch;
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::planted::{Bug, plant};
+use chronik_wal::records::{BatchBuilder, Records};
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::topics::delete;
+use super::*;
+use crate::JobOwner;
+use crate::message::*;
+use crate::topics::roll_policy;
+
+/// Topic configs that roll a new segment every second while records arrive, and compact as soon as a segment
+/// is closed.
+const COMPACTED: [(&str, &str); 4] = [
+    ("cleanup.policy", "compact"),
+    ("segment.ms", "900"),
+    ("min.cleanable.dirty.ratio", "0.01"),
+    ("delete.retention.ms", "60000"),
+];
+
+/// Time to wait for a compaction round. It is longer than the back-off that follows a check which found
+/// nothing to compact.
+const ROUND_MS: u64 = 20_000;
+
+const NONE: [i64; 0] = [];
+
+type Written = (i64, Vec<u8>, Option<Vec<u8>>);
+
+fn keyed(records: &[(&str, Option<&str>)], timestamp: i64) -> BytesMut {
+    let mut builder = BatchBuilder::new();
+    for (key, value) in records {
+        builder.push(timestamp, Some(key.as_bytes()), value.map(str::as_bytes));
+    }
+    builder.build().expect("a batch")
+}
+
+fn records_in(pieces: &[Bytes]) -> (Vec<Written>, Option<i64>) {
+    let mut records = Vec::new();
+    let mut next = None;
+    for (info, batch) in
+        pieces.iter().flat_map(|piece| batch::batches(piece)).map(|batch| batch.expect("sound"))
+    {
+        next = Some(info.next_offset().0);
+        for record in &Records::open(batch, &DecompressCaps::default()).expect("records") {
+            let record = record.expect("a record");
+            let key = record.key.unwrap_or_default().to_vec();
+            records.push((record.offset.0, key, record.value.map(<[u8]>::to_vec)));
+        }
+    }
+    (records, next)
+}
+
+/// Offsets of the records with this key.
+fn offsets_of(records: &[Written], key: &str) -> Vec<i64> {
+    records.iter().filter(|record| record.1 == key.as_bytes()).map(|record| record.0).collect()
+}
+
+fn read(mut fetch: impl FnMut(i64) -> FetchOutcome) -> Vec<Written> {
+    let (mut all, mut next) = (Vec::new(), 0);
+    loop {
+        let outcome = fetch(next);
+        assert_eq!(outcome.error, ErrorCode::None);
+        let (records, end) = records_in(&outcome.records);
+        all.extend(records);
+        match end {
+            Some(end) if end > next => next = end,
+            _ => {
+                assert_eq!(next, outcome.high_watermark.0, "the consumer reaches the high watermark");
+                return all;
+            }
+        }
+    }
+}
+
+impl Cluster {
+    fn write(&mut self, group: RaftGroupId, records: &[(&str, Option<&str>)]) {
+        let leader = self.leader(group);
+        let batch = keyed(records, self.now.wall_ms);
+        let outcome = self.produce(leader, group, batch, Acks::All);
+        assert_eq!(outcome.error, ErrorCode::None, "{outcome:?}");
+        self.advance(1_000);
+    }
+
+    /// Returns the records in one replica's own files and memory.
+    fn contents(&mut self, node: i32, group: RaftGroupId) -> Vec<Written> {
+        read(|offset| {
+            let slice = fetch_of(&[(group, offset)], 0);
+            match self.answer(node, Request::FetchFrom { slice, rack: "here".into() }) {
+                Reply::Fetch(mut outcomes) => outcomes.remove(0),
+                other => panic!("expected a Fetch reply, got {other:?}"),
+            }
+        })
+    }
+}
+
+/// A broker's own config may enable compaction for all topics while an older node is still in the cluster.
+/// The compacted log format must not be written then, either at startup or at run time.
+#[test]
+fn no_log_is_written_that_an_older_node_cannot_read() {
+    let default = ("log.cleanup.policy".to_owned(), "compact".to_owned());
+    let builder = SnapshotBuilder::new(NodeId(1), 1, [default].into());
+    let older = Snapshot::clone(builder.current());
+    let config = TopicConfig::resolve(&ConfigMap::new(), &older.layers);
+    let newer = Snapshot { compacts: true, ..older.clone() };
+    let compacts = |snapshot, topic| roll_policy(snapshot, &config, topic).is_compacted;
+    assert!(compacts(&newer, "orders") && !compacts(&newer, "__consumer_offsets"));
+    assert!(!compacts(&older, "orders"));
+}
+
+#[test]
+fn the_newest_record_of_each_key_is_left() {
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &COMPACTED);
+    let write = |rig: &mut Rig, records: &[(&str, Option<&str>)]| {
+        let outcome = rig.produce(group, keyed(records, rig.now.wall_ms));
+        assert_eq!(outcome.error, ErrorCode::None, "{outcome:?}");
+        rig.advance(1_000);
+    };
+    for number in 0..20 {
+        let value = number.to_string();
+        write(&mut rig, &[("a", Some(&value)), (if number == 3 { "once" } else { "b" }, Some(&value))]);
+    }
+    write(&mut rig, &[("a", None)]);
+    write(&mut rig, &[("last", Some("1"))]);
+    rig.advance(ROUND_MS);
+    let all = |rig: &mut Rig| read(|offset| rig.fetch(group, offset));
+    let left = all(&mut rig);
+    assert_eq!(offsets_of(&left, "once"), [7]);
+    assert_eq!(offsets_of(&left, "b"), [39], "{left:?}");
+    assert_eq!(offsets_of(&left, "a"), [40], "only the tombstone remains");
+    let mut rig = rig.crash();
+    assert_eq!(all(&mut rig), left);
+    rig.advance(60_000);
+    write(&mut rig, &[("last", Some("2"))]);
+    write(&mut rig, &[("last", Some("3"))]);
+    rig.advance(ROUND_MS);
+    assert_eq!(offsets_of(&all(&mut rig), "a"), NONE, "the tombstone has expired");
+    assert_eq!(offsets_of(&all(&mut rig), "once"), [7]);
+    assert!(rig.fatal.is_none());
+}
+
+#[test]
+fn record_without_key_is_rejected_and_its_index_reported() {
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &COMPACTED);
+    let mut builder = BatchBuilder::new();
+    builder.push(WALL_MS, Some(b"key"), Some(b"1")).push(WALL_MS, None, Some(b"2"));
+    let outcome = rig.produce(group, builder.build().unwrap());
+    assert_eq!(outcome.error, ErrorCode::InvalidRecord);
+    assert_eq!(outcome.record_errors.iter().map(|error| error.0).collect::<Vec<_>>(), [1]);
+}
+
+/// With both policies, retention also deletes whole old segments, even if they hold a key's newest record.
+#[test]
+fn retention_applies_to_a_topic_with_both_cleanup_policies() {
+    let mut rig = Rig::new();
+    let configs =
+        [&COMPACTED[1..], &[("cleanup.policy", "compact,delete"), ("retention.ms", "100000")]].concat();
+    let group = rig.topic(TOPIC, 1, &configs);
+    for number in 0..10 {
+        let key = (number % 3).to_string();
+        let outcome = rig.produce(group, keyed(&[(&key, Some("value"))], rig.now.wall_ms));
+        assert_eq!(outcome.error, ErrorCode::None);
+        rig.advance(1_000);
+    }
+    rig.advance(ROUND_MS);
+    let left = read(|offset| rig.fetch(group, offset));
+    assert_eq!(left.iter().map(|record| record.0).collect::<Vec<_>>(), [6, 7, 8, 9]);
+    rig.advance(100_000);
+    rig.advance(300_000);
+    assert_eq!(rig.shard.context.partitions[&group].log_start.0, 10, "all records have expired");
+}
+
+/// Changes the cleanup policy of a topic that has records, and then changes it back.
+#[test]
+fn a_topic_may_be_compacted_later() {
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &[("segment.ms", "900"), ("min.cleanable.dirty.ratio", "0.01")]);
+    let write = |rig: &mut Rig, count: usize| {
+        for _ in 0..count {
+            let outcome = rig.produce(group, keyed(&[("key", Some("value"))], rig.now.wall_ms));
+            assert_eq!(outcome.error, ErrorCode::None);
+            rig.advance(1_000);
+        }
+    };
+    // A record without a key, written before the topic was compacted.
+    assert_eq!(rig.produce(group, records_of(&[b"no key"], rig.now.wall_ms)).error, ErrorCode::None);
+    write(&mut rig, 5);
+    rig.advance(ROUND_MS);
+    assert_eq!(read(|offset| rig.fetch(group, offset)).len(), 6);
+    rig.set_config("cleanup.policy", "compact");
+    write(&mut rig, 2);
+    rig.advance(ROUND_MS);
+    let left = read(|offset| rig.fetch(group, offset));
+    assert_eq!(offsets_of(&left, "key").last(), Some(&7));
+    assert!(left.len() <= 2, "{left:?}");
+    rig.set_config("cleanup.policy", "delete");
+    write(&mut rig, 5);
+    rig.advance(ROUND_MS);
+    assert_eq!(read(|offset| rig.fetch(group, offset)).len(), left.len() + 5);
+    assert!(rig.crash().fatal.is_none());
+}
+
+/// Deletes a key while a follower is down, and returns the offsets that the follower has for that key after
+/// it has caught up. With the planted bug, the leader removes the tombstone without waiting for the follower.
+fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
+    plant(bug);
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &COMPACTED);
+    cluster.write(group, &[("gone", Some("1"))]);
+    let leader = cluster.leader(group);
+    let away = cluster.others(leader)[0];
+    cluster.kill(away, true);
+    cluster.write(group, &[("gone", None)]);
+    for _ in 0..3 {
+        cluster.write(group, &[("other", Some("1"))]);
+        cluster.write(group, &[("other", Some("2"))]);
+        cluster.advance(ROUND_MS + 60_000);
+    }
+    cluster.restart(away);
+    cluster.advance(2 * ROUND_MS);
+    let held = offsets_of(&cluster.contents(away, group), "gone");
+    plant(None);
+    held
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn removing_a_tombstone_too_early_is_detected() {
+    assert_eq!(value_after_a_lost_tombstone(None), [1]);
+    assert_eq!(
+        value_after_a_lost_tombstone(Some(Bug::TombstoneRemovedEarly)),
+        [0],
+        "with the bug, the deleted value reappears"
+    );
+}
+
+#[test]
+fn a_replica_that_was_away_does_not_bring_a_key_back() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &COMPACTED);
+    cluster.write(group, &[("gone", Some("1")), ("kept", Some("1"))]);
+    let leader = cluster.leader(group);
+    let away = cluster.others(leader)[0];
+    cluster.kill(away, true);
+    cluster.write(group, &[("gone", None)]);
+    for number in 0..5 {
+        cluster.write(group, &[("other", Some(&number.to_string()))]);
+    }
+    cluster.advance(ROUND_MS + 60_000);
+    cluster.write(group, &[("other", Some("more"))]);
+    cluster.write(group, &[("other", Some("more"))]);
+    cluster.advance(ROUND_MS);
+    let left = cluster.contents(leader, group);
+    assert_eq!(offsets_of(&left, "gone"), [2], "the tombstone is kept because one replica does not have it");
+    cluster.restart(away);
+    cluster.advance(2 * ROUND_MS);
+    assert_eq!(
+        offsets_of(&cluster.contents(away, group), "gone"),
+        [2],
+        "the tombstone replaces the value on the restarted replica too"
+    );
+    // All replicas have the tombstone now. Let its retention time pass again.
+    cluster.advance(60_000);
+    for _ in 0..2 {
+        cluster.write(group, &[("other", Some("again"))]);
+        cluster.write(group, &[("other", Some("again"))]);
+        cluster.advance(ROUND_MS);
+    }
+    for node in [1, 2, 3] {
+        let left = cluster.contents(node, group);
+        assert_eq!(offsets_of(&left, "gone"), NONE, "on node {node}: {left:?}");
+        assert_eq!(offsets_of(&left, "kept"), [1]);
+    }
+}
+
+#[test]
+fn a_replica_is_filled_from_a_compacted_log() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &COMPACTED);
+    for number in 0..30 {
+        let key = (number % 4).to_string();
+        cluster.write(group, &[(&key, Some("value")), ("all", Some(&key))]);
+    }
+    cluster.advance(ROUND_MS);
+    let leader = cluster.leader(group);
+    let left = cluster.contents(leader, group);
+    assert!(left.len() < 12, "{left:?}");
+    let other = cluster.others(leader)[0];
+    cluster.kill(other, true);
+    cluster.restart_wiped(other);
+    cluster.advance(ROUND_MS);
+    assert_eq!(cluster.contents(other, group), left);
+    // After a failover, the new leader continues at the same offset.
+    cluster.kill(leader, true);
+    cluster.write(group, &[("all", Some("new"))]);
+    let now_leads = cluster.leader(group);
+    assert_eq!(offsets_of(&cluster.contents(now_leads, group), "all").last(), Some(&60));
+}
+
+/// The topic is deleted while a segment is being replaced or a compaction step is running. Other topics are
+/// still compacted.
+#[test]
+fn deleted_topic_does_not_block_compaction_of_others() {
+    for held_jobs in 1..12 {
+        let mut rig = Rig::new();
+        let group = rig.topic(TOPIC, 1, &COMPACTED);
+        let other = rig.topic("other", 1, &COMPACTED);
+        let write = |rig: &mut Rig, group: RaftGroupId| {
+            for number in 0..6 {
+                let value = number.to_string();
+                let outcome = rig.produce(group, keyed(&[("key", Some(&value))], rig.now.wall_ms));
+                assert_eq!(outcome.error, ErrorCode::None);
+                rig.advance(1_000);
+            }
+        };
+        write(&mut rig, group);
+        // Stop after `held_jobs` steps and replacements of the round.
+        let mut seen = 0;
+        while seen < held_jobs {
+            rig.hold_jobs = true;
+            rig.advance(1_000);
+            let works = |owner: &JobOwner| matches!(owner, JobOwner::Compaction(_) | JobOwner::Files(_));
+            seen += rig.shard.context.jobs.values().filter(|owner| works(owner)).count().max(1);
+            if seen < held_jobs {
+                rig.run_jobs();
+            }
+        }
+        delete(&mut rig);
+        rig.hold_jobs = false;
+        rig.run_jobs();
+        rig.advance(ROUND_MS);
+        write(&mut rig, other);
+        rig.advance(2 * ROUND_MS);
+        let left = read(|offset| rig.fetch(other, offset));
+        assert!(left.len() <= 2, "after {held_jobs} jobs: {left:?}");
+        assert!(!rig.shard.storage.has_removed_files() && rig.fatal.is_none());
+    }
+}
+
+/// A shutdown does not wait for a round, and compaction resumes after the restart.
+#[test]
+fn a_stop_does_not_wait_for_a_round() {
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &COMPACTED);
+    for number in 0..12 {
+        let value = number.to_string();
+        rig.produce(group, keyed(&[("key", Some(&value))], rig.now.wall_ms));
+        rig.advance(300);
+    }
+    rig.hold_jobs = true;
+    rig.advance(3_000);
+    rig.hold_jobs = false;
+    let mut rig = rig.restart();
+    rig.advance(ROUND_MS);
+    assert!(
+        read(|offset| rig.fetch(group, offset)).len() <= 6,
+        "everything except the newest segment is compacted"
+    );
+}

@@ -1,0 +1,153 @@
+//! Tests that a leader never gives a stale response after being isolated, suspended or quiescent.
+
+use bytes::BytesMut;
+use chronik_net_codec::ErrorCode;
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{LeaderEpoch, RaftGroupId};
+
+use super::*;
+use crate::message::*;
+
+fn value() -> BytesMut {
+    records_of(&[b"value"], WALL_MS)
+}
+
+fn latest(group: RaftGroupId) -> Request {
+    Request::ListOffsets(vec![OffsetQuery {
+        group,
+        timestamp: -1,
+        current_epoch: LeaderEpoch::UNKNOWN,
+        isolation: Isolation::ReadUncommitted,
+    }])
+}
+
+fn offset(reply: Reply) -> (ErrorCode, i64) {
+    match reply {
+        Reply::Offsets(answers) => (answers[0].error, answers[0].offset.0),
+        other => panic!("expected a ListOffsets reply, got {other:?}"),
+    }
+}
+
+#[test]
+fn suspended_leader_does_not_answer_from_stale_state() {
+    for slept_ms in [350, 700, 3_000] {
+        let mut cluster = Cluster::new();
+        let group = cluster.topic(TOPIC, 1, &[]);
+        let old = cluster.leader(group);
+        cluster.produce(old, group, value(), Acks::All);
+        cluster.pause(old);
+        cluster.notice_down(chronik_wal::types::NodeId(old), false);
+        cluster.advance(slept_ms);
+        let acknowledged = cluster.leader_now(group).map_or(1, |new| {
+            let outcome = cluster.produce(new, group, value(), Acks::All);
+            1 + i64::from(outcome.error == ErrorCode::None)
+        });
+        cluster.resume(old);
+        // The request arrives before any message from the other nodes, and is handled first.
+        let asked = cluster[old].ask(latest(group));
+        let written = cluster.ask_produce(old, group, value(), Acks::Leader);
+        let (error, end) = offset(cluster.answer_to(old, asked));
+        assert!(
+            error == ErrorCode::NotLeaderOrFollower || end >= acknowledged,
+            "after a pause of {slept_ms} ms, ListOffsets returned {error:?} and end offset {end}, but \
+             {acknowledged} records were acknowledged"
+        );
+        let answered = |cluster: &Cluster| cluster[old].replies.iter().any(|(call, _)| *call == written);
+        cluster.wait_until("acks=1 is answered", answered);
+        let outcome = cluster.produced(old, written).expect("answered");
+        if outcome.error == ErrorCode::None {
+            assert!(cluster.read_all(group, 0).contains(&outcome.base_offset.0), "{slept_ms}");
+        }
+    }
+}
+
+#[test]
+fn isolated_leader_delays_responses_until_it_steps_down() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let old = cluster.leader(group);
+    cluster.produce(old, group, value(), Acks::All);
+    cluster.isolate(old);
+    cluster.advance(310);
+    let asked = cluster[old].ask(latest(group));
+    let written = cluster.ask_produce(old, group, value(), Acks::Leader);
+    let (error, _) = offset(cluster.answer_to(old, asked));
+    assert_eq!(error, ErrorCode::NotLeaderOrFollower);
+    assert_eq!(
+        cluster.produced(old, written).expect("the produce request is answered too").error,
+        ErrorCode::NotLeaderOrFollower
+    );
+    assert!(cluster[old].shard.clients.is_empty());
+}
+
+#[test]
+fn quiescent_leader_contacts_its_quorum_before_responding() {
+    let (mut cluster, group, leader) = Cluster::led();
+    cluster.produce(leader, group, value(), Acks::All);
+    cluster.advance(10_000);
+    assert!(
+        !cluster[leader].shard.context.driver.has_quorum_contact(group, cluster.now.mono_ms),
+        "the Raft group is quiescent"
+    );
+    let before_ms = cluster.now.mono_ms;
+    let asked = cluster[leader].ask(latest(group));
+    assert!(cluster[leader].take(asked).is_none());
+    cluster.settle();
+    assert_eq!(
+        offset(cluster[leader].take(asked).expect("the response needs only a quorum round trip")),
+        (ErrorCode::None, 1)
+    );
+    assert_eq!(cluster.now.mono_ms, before_ms);
+}
+
+/// A stale leader must not return OFFSET_OUT_OF_RANGE: a consumer that has read higher offsets from the new
+/// leader would reset its position.
+#[test]
+fn leader_contacts_its_quorum_before_reporting_offset_out_of_range() {
+    let (mut cluster, group, leader) = Cluster::led();
+    cluster.produce(leader, group, value(), Acks::All);
+    cluster.advance(10_000);
+    let before_ms = cluster.now.mono_ms;
+    assert_eq!(
+        cluster.fetch(leader, group, 1).error,
+        ErrorCode::None,
+        "a fetch at the log end offset is in range"
+    );
+    assert_eq!(cluster.fetch(leader, group, 2).error, ErrorCode::OffsetOutOfRange);
+    assert_eq!(
+        cluster.now.mono_ms, before_ms,
+        "the response must need only a quorum round trip, not a timer"
+    );
+    cluster.advance(10_000);
+    cluster.isolate(leader);
+    assert_eq!(cluster.fetch(leader, group, 2).error, ErrorCode::NotLeaderOrFollower);
+    assert!(cluster[leader].shard.clients.is_empty());
+}
+
+#[test]
+fn replica_without_a_leader_for_long_reports_itself_orphaned() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let old = cluster.leader(group);
+    cluster.produce(old, group, value(), Acks::All);
+    let says = |cluster: &mut Cluster, wait_ms| {
+        cluster.advance(wait_ms);
+        let produced = cluster.produce(old, group, value(), Acks::All);
+        let fetched = cluster.fetch(old, group, 0);
+        assert_eq!(
+            (produced.error, fetched.error),
+            (ErrorCode::NotLeaderOrFollower, ErrorCode::NotLeaderOrFollower)
+        );
+        assert_eq!(produced.is_orphaned, fetched.is_orphaned);
+        produced.is_orphaned
+    };
+    cluster.isolate(old);
+    assert!(!says(&mut cluster, 1_000), "an election may be under way");
+    assert!(says(&mut cluster, 2_500));
+    cluster.heal();
+    cluster.wait_until("the old leader knows the new leader", |cluster| {
+        matches!(cluster[old].shard.context.driver.leadership(group), Some(Leadership::Follower { .. }))
+    });
+    let produced = cluster.produce(old, group, value(), Acks::All);
+    assert!(produced.leader.is_some() && !produced.is_orphaned);
+}

@@ -1,0 +1,299 @@
+//! Tests of the controller: metadata images, restarts and producer ids.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use chronik_net_codec::StrBytes;
+use chronik_net_codec::messages::create_partitions_request::CreatePartitionsTopic;
+use chronik_net_codec::messages::{CreatePartitionsRequest, DeleteTopicsRequest, TopicName};
+use chronik_wal::disk::sim::Survival;
+use chronik_wal::shard_wal::write_turn_blocking;
+use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex};
+use kafka_protocol::ResponseError;
+
+use super::*;
+use crate::controller::{ControllerReply, ControllerRequest};
+use crate::message::*;
+use crate::{Event, ShardLimits};
+
+fn short_log() -> Setup {
+    let limits = ShardLimits { metadata_log_bytes: 4 << 10, ..Setup::default().limits };
+    Setup { limits, ..Setup::default() }
+}
+
+fn topics(rig: &Rig) -> Vec<(String, RaftGroupId)> {
+    let topics = rig.shard.context.snapshot.topics.values();
+    let mut found: Vec<_> = topics.map(|topic| (topic.name.to_string(), topic.partitions[0].group)).collect();
+    found.sort();
+    found
+}
+
+fn producer_id(rig: &mut Rig) -> i64 {
+    match rig.answer(Request::ProducerId) {
+        Reply::ProducerId(Ok(id)) => id,
+        other => panic!("expected a producer id, got {other:?}"),
+    }
+}
+
+#[test]
+fn no_producer_id_is_given_twice() {
+    let mut rig = Rig::new();
+    let mut given = BTreeSet::new();
+    for round in 0..4 {
+        for _ in 0..(1 + round * 700) {
+            assert!(given.insert(producer_id(&mut rig)));
+        }
+        rig = if round % 2 == 0 { rig.crash() } else { rig.restart() };
+    }
+}
+
+/// As in Kafka, a change with a timeout of 0 is answered as timed out, and changes nothing. Any other timeout
+/// applies only until the change is started.
+#[test]
+fn change_with_zero_timeout_times_out_and_is_not_applied() {
+    let mut rig = Rig::new();
+    rig.topic(TOPIC, 1, &[]);
+    let name = || TopicName(StrBytes::from_static_str(TOPIC));
+    let more = CreatePartitionsTopic::default().with_name(name()).with_count(3).with_assignments(None);
+    let Request::Controller { request: creation, .. } = create("made") else {
+        panic!("expected a controller request")
+    };
+    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name()]);
+    let changes = [
+        *creation,
+        ControllerRequest::CreatePartitions(CreatePartitionsRequest::default().with_topics(vec![more])),
+        ControllerRequest::DeleteTopics(deletion, 3),
+    ];
+    let before = rig.shard.context.snapshot.clone();
+    for change in &changes {
+        let request = Box::new(change.clone());
+        let Reply::Controller(reply) = rig.answer(Request::Controller { request, timeout_ms: 0 }) else {
+            panic!("expected a controller reply")
+        };
+        assert!(matches!(*reply, ControllerReply::Refused(ResponseError::RequestTimedOut, _)), "{reply:?}");
+        rig.advance(100);
+        assert!(rig.shard.context.snapshot.topics.iter().eq(before.topics.iter()), "{change:?}");
+    }
+    for change in changes {
+        rig.hold_turns = true;
+        let call = rig.ask(Request::Controller { request: Box::new(change), timeout_ms: 1 });
+        rig.advance(100);
+        rig.hold_turns = false;
+        rig.write_turn();
+        rig.advance(100);
+        let Some(Reply::Controller(reply)) = rig.take(call) else { panic!("expected a controller reply") };
+        let code = match *reply {
+            ControllerReply::CreateTopics(response) => response.topics[0].error_code,
+            ControllerReply::CreatePartitions(response) => response.results[0].error_code,
+            ControllerReply::DeleteTopics(response) => response.responses[0].error_code,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(code, 0, "a started change does not time out on a slow disk");
+    }
+    assert_eq!(topics(&rig).into_iter().map(|(name, _)| name).collect::<Vec<_>>(), ["made"]);
+}
+
+/// The node receives a block of producer ids through the metadata log, and assigns an id from that block. It
+/// then crashes before it has recorded that the block's entry is committed. After the restart, it applies
+/// that entry again.
+#[test]
+fn producer_id_block_is_not_reused_after_a_restart() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader(RaftGroupId::METADATA);
+    let node = cluster.others(leader)[0];
+    cluster.settle();
+    cluster[node].hold_turns = true;
+    let asked = cluster[node].ask(Request::ProducerId);
+    let given = loop {
+        cluster.step();
+        if let Some(reply) = cluster[node].take(asked) {
+            break reply;
+        }
+        assert!(
+            cluster[node].write_turn() || cluster.step(),
+            "the request makes progress until it is answered"
+        );
+    };
+    cluster.kill(node, true);
+    cluster.restart(node);
+    let again = cluster.answer(node, Request::ProducerId);
+    match (given, again) {
+        (Reply::ProducerId(Ok(given)), Reply::ProducerId(Ok(again))) => assert_ne!(given, again),
+        other => panic!("expected two producer ids, got {other:?}"),
+    }
+}
+
+#[test]
+fn metadata_log_is_truncated_and_recovered_from_its_image() {
+    let mut rig = Rig::with(short_log());
+    let mut made = Vec::new();
+    for number in 0..60 {
+        let name = format!("topic-{number:02}");
+        let group = rig.topic(&name, 1, &[]);
+        made.push((name, group));
+        if number % 10 == 0 {
+            rig.advance(1_000);
+        }
+    }
+    let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log start");
+    assert!(start.index > RaftIndex(30), "the log before the image is gone: {start:?}");
+    for round in 0..4 {
+        rig = if round == 1 { rig.restart() } else { rig.crash() };
+        assert_eq!(topics(&rig), made, "round {round}");
+        let name = format!("topic-{}", 60 + round);
+        let group = rig.topic(&name, 1, &[]);
+        assert_eq!(rig.produce(group, records_of(&[b"x"], WALL_MS)).base_offset.0, 0);
+        made.push((name, group));
+        rig.advance(1_000);
+    }
+}
+
+#[test]
+fn a_power_cut_at_any_moment_leaves_the_metadata_whole() {
+    let mut rig = Rig::with(short_log());
+    let mut made = Vec::new();
+    let mut steps: usize = 0;
+    for number in 0..24 {
+        let name = format!("topic-{number:02}");
+        let request = rig.ask(create(&name));
+        while rig.take(request).is_none() {
+            rig.step();
+            steps += 1;
+            assert!(steps < 1_000, "every topic is created within 1,000 steps");
+            // Every acknowledged topic survives two consecutive power cuts at this point.
+            let cut = Arc::new(rig.disk.crash(Survival::SyncedOnly));
+            let again = Rig::on(cut, rig.setup.clone(), rig.now).crash();
+            let found = topics(&again);
+            assert_eq!(&found[..made.len()], &made[..], "topic {number}, step {steps}");
+            assert!(found.len() <= made.len() + 1);
+        }
+        made.push((name.clone(), rig.group(&name, 0)));
+    }
+    let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log start");
+    assert!(start.index > RaftIndex(8), "metadata images were written during the test: {start:?}");
+}
+
+#[test]
+fn recovery_creates_no_image_for_an_entry_older_than_its_state() {
+    let mut rig = Rig::new();
+    rig.topic("before", 1, &[]);
+    rig.hold_turns = true;
+    let end = rig.shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
+    rig.shard.context.propose_trim(RaftGroupId::METADATA, end);
+    rig.ask(create("after"));
+    rig.settle();
+    // Both entries reach the disk, but the node crashes before it sees the write complete.
+    let turn = rig.turn.take().expect("a WAL write with both entries");
+    write_turn_blocking(&*rig.disk, &turn).expect("written");
+    let mut rig = rig.crash();
+    let start = rig.shard.context.driver.log_start(RaftGroupId::METADATA).expect("a log");
+    assert_eq!(start.index, RaftIndex(0), "the image would include later entries too");
+    for _ in 0..2 {
+        let names: Vec<String> = topics(&rig).into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["after", "before"]);
+        rig = rig.crash();
+    }
+}
+
+/// A node resends a request because it got no response. The controller receives both copies and rejects the
+/// first. When the second copy arrives, the metadata has changed so that the request could succeed.
+#[test]
+fn duplicate_of_a_rejected_request_is_rejected_too() {
+    let (mut cluster, group, _) = Cluster::led();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let asker = cluster.others(controller)[0];
+    let sent = Rc::new(RefCell::new(Vec::new()));
+    let noted = sent.clone();
+    cluster.lose = Some(Box::new(move |from, to, message| {
+        let between = [from, to].contains(&NodeId(asker)) && [from, to].contains(&NodeId(controller));
+        if between && matches!(message, PeerMessage::Ask { .. } | PeerMessage::Answer { .. }) {
+            noted.borrow_mut().push(message.clone());
+        }
+        false
+    }));
+    let code = |reply: Reply| match reply {
+        Reply::Controller(reply) => match *reply {
+            ControllerReply::CreateTopics(made) => made.topics[0].error_code,
+            other => panic!("expected a CreateTopics response, got {other:?}"),
+        },
+        other => panic!("expected a controller reply, got {other:?}"),
+    };
+    assert_eq!(code(cluster.answer(asker, create(TOPIC))), ResponseError::TopicAlreadyExists.code());
+    let exchanged = sent.borrow().clone();
+    let [question @ PeerMessage::Ask { .. }, PeerMessage::Answer { body: answer, .. }] = &exchanged[..]
+    else {
+        panic!("expected one request and its response, got {exchanged:?}")
+    };
+    let name = TopicName(StrBytes::from_static_str(TOPIC));
+    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(1_000);
+    cluster.admin(ControllerRequest::DeleteTopics(deletion, 3));
+    cluster.wait_until("the topic is gone", |cluster| {
+        !cluster[controller].shard.context.partitions.contains_key(&group)
+    });
+    sent.borrow_mut().clear();
+    cluster[controller].handle(Event::Peer { from: NodeId(asker), message: question.clone() });
+    cluster.advance(1_000);
+    assert_eq!(topics(&cluster[controller]), [], "the client already received a rejection");
+    let told = sent.borrow().clone();
+    assert!(
+        matches!(&told[..], [PeerMessage::Answer { body, .. }] if body == answer),
+        "expected the same response again, got {told:?}"
+    );
+    // A new request succeeds.
+    assert_eq!(code(cluster.answer(asker, create(TOPIC))), 0);
+}
+
+/// DeleteTopics identifies the topic by name. By the time a duplicate arrives, the name belongs to a new
+/// topic.
+#[test]
+fn duplicate_of_a_deletion_leaves_a_recreated_topic_alone() {
+    let (mut cluster, ..) = Cluster::led();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let asker = cluster.others(controller)[0];
+    let sent = Rc::new(RefCell::new(None));
+    let noted = sent.clone();
+    cluster.lose = Some(Box::new(move |from, _, message| {
+        if from == NodeId(asker) && matches!(message, PeerMessage::Ask { .. }) {
+            noted.borrow_mut().get_or_insert_with(|| message.clone());
+        }
+        false
+    }));
+    let name = TopicName(StrBytes::from_static_str(TOPIC));
+    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![name]).with_timeout_ms(5_000);
+    let request = Box::new(ControllerRequest::DeleteTopics(deletion, 3));
+    cluster.answer(asker, Request::Controller { request, timeout_ms: 5_000 });
+    assert_eq!(topics(&cluster[controller]), []);
+    cluster.topic(TOPIC, 1, &[]);
+
+    let message = sent.borrow_mut().take().expect("the request was forwarded");
+    cluster[controller].handle(Event::Peer { from: NodeId(asker), message });
+    cluster.advance(1_000);
+    assert_eq!(topics(&cluster[controller]).len(), 1);
+}
+
+/// A metadata catch-up must succeed only when this node has the metadata, because coordinators then delete
+/// the offsets of all topics that are still unknown.
+#[test]
+fn a_catch_up_fails_while_the_node_lacks_metadata_although_the_controller_has_responded() {
+    let mut cluster = Cluster::new();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let behind = cluster.others(controller)[0];
+    cluster.lose = Some(Box::new(move |_, to, message| {
+        to.0 == behind && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
+    }));
+    cluster.topic(TOPIC, 1, &[]);
+    let catch_up = |cluster: &mut Cluster| {
+        let request =
+            Request::Controller { request: Box::new(ControllerRequest::CATCH_UP), timeout_ms: 1_000 };
+        let Reply::Controller(reply) = cluster.answer(behind, request) else {
+            panic!("a controller response")
+        };
+        let knows = cluster[behind].shard.context.snapshot.topic(TOPIC).is_some();
+        (matches!(*reply, ControllerReply::AutoCreate(_)), knows)
+    };
+    assert_eq!(catch_up(&mut cluster), (false, false));
+    cluster.lose = None;
+    assert_eq!(catch_up(&mut cluster), (true, true));
+}

@@ -1,0 +1,443 @@
+//! Tests of three nodes that start empty: they form a cluster, accept changes on any node, and report the
+//! same leaders.
+
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::*;
+use crate::controller::{ControllerReply, ControllerRequest};
+use crate::message::*;
+
+fn fresh() -> Setup {
+    Setup { fresh: true, ..Setup::default() }
+}
+
+/// Returns whether every node knows all three brokers, and Raft group 0 has three voters and no change in
+/// progress.
+fn is_whole(cluster: &Cluster) -> bool {
+    cluster.names().iter().all(|node| {
+        let shard = &cluster[*node].shard;
+        let members = shard.context.driver.configuration(RaftGroupId::METADATA);
+        let host = shard.controller.as_ref().expect("shard 0");
+        shard.context.snapshot.brokers.len() == 3
+            && shard.context.snapshot.cluster_id.is_some()
+            && members.is_some_and(|members| members.voters.len() == 3 && members.learners.is_empty())
+            && host.state().metadata_replicas().is_complete()
+    })
+}
+
+fn formed() -> Cluster {
+    let mut cluster = Cluster::start(&fresh());
+    cluster.wait_until("the cluster forms", is_whole);
+    cluster
+}
+
+/// Creates a topic through this node and returns the error code.
+fn create_through(cluster: &mut Cluster, node: i32, name: &str, replicas: i16) -> i16 {
+    let Reply::Controller(reply) = cluster.answer(node, creation_of(name, 3, replicas, &[])) else {
+        panic!("expected a controller reply")
+    };
+    match *reply {
+        ControllerReply::CreateTopics(made) => made.topics[0].error_code,
+        other => panic!("expected a reply to CreateTopics, got {other:?}"),
+    }
+}
+
+/// Returns a topic's leaders according to a node.
+fn leaders(cluster: &Cluster, node: i32, topic: &str) -> Vec<Option<NodeId>> {
+    let topic = cluster[node].shard.context.snapshot.topic(topic).cloned();
+    topic
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .map(|view| view.leader.map(|leader| leader.node))
+        .collect()
+}
+
+#[test]
+fn fresh_nodes_form_one_cluster_and_any_of_them_takes_changes() {
+    let mut cluster = formed();
+    let ids: Vec<_> = cluster.nodes.iter().map(|rig| rig.shard.context.snapshot.cluster_id.clone()).collect();
+    assert!(ids.iter().all(|id| *id == ids[0]));
+    for node in cluster.names() {
+        let name = format!("through-{node}");
+        assert_eq!(create_through(&mut cluster, node, &name, 3), 0);
+        // The topic is immediately visible on the node that it was created through.
+        assert!(cluster[node].shard.context.snapshot.topic(&name).is_some());
+        assert_eq!(
+            create_through(&mut cluster, node, &name, 3),
+            36,
+            "a second creation fails with TOPIC_ALREADY_EXISTS"
+        );
+        cluster.advance(50);
+        let named = leaders(&cluster, node, &name);
+        assert!(named.iter().all(Option::is_some));
+        for other in cluster.names() {
+            assert_eq!(leaders(&cluster, other, &name), named, "node {other} reports the same leaders");
+        }
+    }
+    assert_eq!(create_through(&mut cluster, 2, "too-many", 4), 38, "INVALID_REPLICATION_FACTOR");
+}
+
+#[test]
+fn every_node_reports_new_leaders_within_a_second() {
+    let mut cluster = formed();
+    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let victim = cluster.leader(RaftGroupId::METADATA);
+    cluster.kill(victim, true);
+    cluster.advance(1_000);
+    let others = cluster.others(victim);
+    let named = leaders(&cluster, others[0], TOPIC);
+    assert!(named.iter().all(|leader| leader.is_some_and(|leader| leader.0 != victim)), "{named:?}");
+    assert_eq!(leaders(&cluster, others[1], TOPIC), named);
+    // The failed node is fenced after a while, and is listed again as soon as it returns.
+    let fenced =
+        |cluster: &Cluster, node: i32| cluster[node].shard.context.snapshot.fenced.contains(&NodeId(victim));
+    assert!(!fenced(&cluster, others[0]));
+    cluster.advance(5_000);
+    assert!(others.iter().all(|node| fenced(&cluster, *node)));
+    cluster.restart(victim);
+    cluster.advance(1_000);
+    assert!(others.iter().all(|node| !fenced(&cluster, *node)));
+    assert_eq!(leaders(&cluster, victim, TOPIC), leaders(&cluster, others[0], TOPIC));
+}
+
+#[test]
+fn change_is_resent_to_the_next_controller_and_applied_once() {
+    let mut cluster = formed();
+    let old = cluster.leader(RaftGroupId::METADATA);
+    let asker = cluster.others(old)[0];
+    let topic = |name: &str| creation_of(name, 1, 2, &[]);
+    // The request reaches the active controller, but the response is lost.
+    cluster.lose = Some(Box::new(|_, _, message| matches!(message, PeerMessage::Answer { .. })));
+    let call = cluster[asker].ask(topic("once"));
+    cluster.advance(300);
+    assert!(cluster[asker].replies.is_empty());
+    cluster.lose = None;
+    cluster.kill(old, true);
+    let Reply::Controller(reply) = cluster.answer_to(asker, call) else {
+        panic!("expected a controller reply")
+    };
+    let ControllerReply::CreateTopics(made) = *reply else {
+        panic!("expected a reply to CreateTopics, got {reply:?}")
+    };
+    assert_eq!(made.topics[0].error_code, 0, "the retry must not fail with TOPIC_ALREADY_EXISTS: {made:?}");
+    // Without a majority nothing is committed, and the request fails at its timeout.
+    let other = cluster.others(asker)[0];
+    cluster.kill(other, true);
+    let request = ControllerRequest::AutoCreate(vec!["never".to_owned()]);
+    let call = cluster[asker].ask(Request::Controller { request: Box::new(request), timeout_ms: 2_000 });
+    cluster.advance(2_100);
+    let Some(Reply::Controller(reply)) = cluster[asker].take(call) else { panic!("answered in time") };
+    assert!(matches!(*reply, ControllerReply::Refused(..)), "{reply:?}");
+}
+
+#[test]
+fn a_power_cut_at_any_moment_of_forming_leaves_a_cluster_that_forms() {
+    for steps in (0..40).step_by(3) {
+        for node in 1..=3 {
+            let mut cluster = Cluster::start(&fresh());
+            for _ in 0..steps {
+                cluster.step();
+                cluster.advance(7);
+            }
+            cluster.kill(node, true);
+            cluster.advance(50);
+            cluster.restart(node);
+            cluster.wait_until("the cluster forms", is_whole);
+            assert_eq!(create_through(&mut cluster, node, TOPIC, 3), 0, "power cut after {steps} steps");
+        }
+    }
+}
+
+#[test]
+fn a_node_with_an_empty_disk_comes_back_as_another_peer() {
+    let mut cluster = formed();
+    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let leader = cluster.leader(RaftGroupId::METADATA);
+    let victim = cluster.others(leader)[0];
+    let peer = |cluster: &Cluster| {
+        cluster[victim].shard.context.driver.state(RaftGroupId::METADATA).map(|state| state.peer)
+    };
+    let before = peer(&cluster);
+    cluster.kill(victim, true);
+    cluster.advance(200);
+    cluster.restart_wiped(victim);
+    cluster.wait_until("the wiped node is a member again", is_whole);
+    assert!(peer(&cluster) > before, "the wiped node gets a new peer id");
+    assert!(cluster[victim].shard.context.snapshot.topic(TOPIC).is_some());
+    assert_eq!(create_through(&mut cluster, victim, "after", 3), 0);
+    for group in [0, 1, 2].map(|number| cluster[victim].group(TOPIC, number)) {
+        let own = cluster[victim].shard.context.driver.state(group).map(|state| state.peer);
+        assert!(own > before, "the wiped node's replicas get new peer ids: {own:?}");
+    }
+}
+
+/// The leader restarts while the wiped node is catching up. It then finds two replicas on that node among the
+/// members: the old one and its replacement.
+#[test]
+fn wiped_node_is_refilled_despite_a_leader_restart() {
+    let mut cluster = formed();
+    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let group = cluster[1].group(TOPIC, 0);
+    let leader = cluster.leader(group);
+    let victim = cluster.others(leader)[0];
+    cluster.kill(victim, true);
+    cluster.advance(200);
+    // Drop all partition traffic to the wiped node for now.
+    let is_held = move |_: NodeId, to: NodeId, message: &PeerMessage| {
+        let is_data = match message {
+            PeerMessage::Raft { group, .. } => *group != RaftGroupId::METADATA,
+            _ => false,
+        };
+        to == NodeId(victim) && is_data
+    };
+    cluster.lose = Some(Box::new(is_held));
+    cluster.restart_wiped(victim);
+    cluster.wait_until("the new replica is assigned", |cluster| {
+        cluster[leader].shard.context.partitions[&group].members.len() == 4
+    });
+    cluster.kill(leader, true);
+    cluster.advance(100);
+    cluster.restart(leader);
+    cluster.advance(100);
+    let told = cluster[leader].shard.context.replicas_on(NodeId(victim));
+    let told = told.iter().filter(|(of, _)| *of == group).count();
+    assert_eq!(told, 2, "the leader knows both replicas on the wiped node");
+    cluster.lose = None;
+    cluster.wait_until("all partitions have three replicas and no reassignment", |cluster| {
+        let views =
+            cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
+        views.iter().all(|view| view.replicas.len() == 3 && !view.is_reassigning())
+    });
+}
+
+/// A replica remembers senders that are not in the replica assignment, up to a limit. At the limit they are
+/// evicted to make space for a new sender.
+#[test]
+fn former_members_do_not_crowd_out_a_new_one() {
+    let mut cluster = formed();
+    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let group = cluster[1].group(TOPIC, 0);
+    let leader = cluster.leader(group);
+    let other = cluster.others(leader)[0];
+    for peer in 1_000..1_100 {
+        let mut message = chronik_raft::eraftpb::Message::default();
+        message.set_msg_type(chronik_raft::eraftpb::MessageType::MsgHeartbeatResponse);
+        message.from = peer;
+        let message = PeerMessage::Raft { group, message };
+        cluster[leader].handle(crate::Event::Peer { from: NodeId(other), message });
+        let members = &cluster[leader].shard.context.partitions[&group].members;
+        assert!(members.iter().any(|member| member.peer.0 == peer), "{peer} is known");
+        assert!(members.len() <= 32, "{}", members.len());
+    }
+    let placed =
+        cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0].clone();
+    let members = &cluster[leader].shard.context.partitions[&group].members;
+    assert!(placed.replicas.iter().all(|replica| members.contains(replica)), "{members:?}");
+}
+
+#[test]
+fn internal_topics_get_as_many_replicas_as_the_nodes_allow() {
+    let mut cluster = formed();
+    let request = ControllerRequest::AutoCreate(vec!["__consumer_offsets".to_owned()]);
+    let request = Request::Controller { request: Box::new(request), timeout_ms: 5_000 };
+    let Reply::Controller(reply) = cluster.answer(3, request) else { panic!("expected a controller reply") };
+    assert!(matches!(&*reply, ControllerReply::AutoCreate(failed) if failed.is_empty()), "{reply:?}");
+    let topic =
+        cluster[3].shard.context.snapshot.topic("__consumer_offsets").cloned().expect("the topic exists");
+    assert!(topic.partitions.iter().all(|partition| partition.replicas.len() == 3));
+}
+
+const OFFSETS: &str = "__consumer_offsets";
+
+/// Removes an internal topic's replicas from one of three nodes, as `cluster drain --shrink` does.
+fn shrink_off(cluster: &mut Cluster, drained: i32) {
+    use chronik_net_codec::messages::alter_partition_reassignments_request::{
+        ReassignablePartition, ReassignableTopic,
+    };
+    use chronik_net_codec::messages::{AlterPartitionReassignmentsRequest, BrokerId, TopicName};
+    let stay: Vec<BrokerId> =
+        cluster.names().into_iter().filter(|node| *node != drained).map(BrokerId).collect();
+    let row = |number| {
+        ReassignablePartition::default().with_partition_index(number).with_replicas(Some(stay.clone()))
+    };
+    let name = TopicName(chronik_net_codec::StrBytes::from_static_str(OFFSETS));
+    let topic = ReassignableTopic::default().with_name(name).with_partitions((0..50).map(row).collect());
+    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+    let ControllerReply::Reassign(_) = cluster.admin(ControllerRequest::Reassign(request)) else {
+        panic!("expected a reply to AlterPartitionReassignments")
+    };
+}
+
+/// Returns whether, according to node `says`, the internal topic has no current or planned replica on node
+/// `drained`.
+fn is_shrunk_off(cluster: &Cluster, drained: i32, says: i32) -> bool {
+    let views = &cluster[says].shard.context.snapshot.topic(OFFSETS).expect("the topic exists").partitions;
+    views.iter().all(|view| {
+        view.replicas.len() == 2 && view.replicas.iter().all(|replica| replica.node != NodeId(drained))
+    })
+}
+
+/// The automatic growth of internal topics does not undo a drain that reduced their replica count.
+#[test]
+fn internal_topics_do_not_grow_back_onto_a_node_that_is_drained() {
+    let mut cluster = formed();
+    let made = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
+    assert!(matches!(cluster.admin(made), ControllerReply::AutoCreate(failed) if failed.is_empty()));
+    let staying = cluster.leader(RaftGroupId::METADATA);
+    let drained = cluster.others(staying)[1];
+    shrink_off(&mut cluster, drained);
+    cluster
+        .wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
+    cluster.advance(2_000);
+    assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
+}
+
+/// The next controller does not undo the drain either, although it knows of it only from the metadata log.
+#[test]
+fn a_drain_goes_on_when_the_controller_changes_in_the_middle_of_it() {
+    let mut cluster = formed();
+    let made = ControllerRequest::AutoCreate(vec![OFFSETS.to_owned()]);
+    assert!(matches!(cluster.admin(made), ControllerReply::AutoCreate(failed) if failed.is_empty()));
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let (staying, drained) = (cluster.others(controller)[0], cluster.others(controller)[1]);
+    shrink_off(&mut cluster, drained);
+    assert!(!is_shrunk_off(&cluster, drained, controller), "the drain is still in progress");
+    cluster.kill(controller, true);
+    let next = cluster.leader(RaftGroupId::METADATA);
+    assert_ne!(next, controller);
+    cluster.restart(controller);
+    cluster
+        .wait_until("the drained node has no replicas", |cluster| is_shrunk_off(cluster, drained, staying));
+    cluster.advance(3_000);
+    assert!(is_shrunk_off(&cluster, drained, staying), "no replica returns to the drained node");
+    assert!(cluster.names().iter().all(|node| {
+        *cluster[*node].shard.context.snapshot.draining == [NodeId(drained)].into_iter().collect()
+    }));
+}
+
+/// Removes a node without replicas from the cluster.
+fn remove(cluster: &mut Cluster, node: i32) {
+    use chronik_net_codec::messages::{BrokerId, UnregisterBrokerRequest};
+    let request = UnregisterBrokerRequest::default().with_broker_id(BrokerId(node));
+    match cluster.admin(ControllerRequest::UnregisterBroker(request)) {
+        ControllerReply::UnregisterBroker(response) => assert_eq!(response.error_code, 0, "{response:?}"),
+        other => panic!("expected a reply to UnregisterBroker, got {other:?}"),
+    }
+}
+
+fn obstacle(cluster: &Cluster, node: i32) -> String {
+    let host = cluster[node].shard.controller.as_ref().expect("shard 0");
+    host.obstacle.clone().unwrap_or_default()
+}
+
+/// A node that was down during its removal learns of it from the other nodes, over the peer connection
+/// (`runtime/links/`).
+#[test]
+fn removed_node_reports_its_removal_and_cannot_rejoin() {
+    for was_down in [false, true] {
+        let mut cluster = formed();
+        let controller = cluster.leader(RaftGroupId::METADATA);
+        let (other, removed) = (cluster.others(controller)[0], cluster.others(controller)[1]);
+        if was_down {
+            cluster.kill(removed, true);
+            cluster.advance(8_000);
+        }
+        remove(&mut cluster, removed);
+        let directory = uuid::Uuid::from_bytes(cluster[removed].shard.context.directory);
+        cluster.wait_until("the other nodes have completed the removal", |cluster| {
+            [controller, other]
+                .iter()
+                .all(|node| cluster[*node].shard.context.snapshot.departures.removed.contains(&directory))
+        });
+        if !was_down {
+            cluster.kill(removed, true);
+        }
+        // The real runtime rejects a removed node's connections. The test network does not, so isolate the
+        // node.
+        cluster.isolate(removed);
+        cluster.restart(removed);
+        cluster.advance(1_000);
+        if was_down {
+            assert_eq!(obstacle(&cluster, removed), "", "the node does not know of its removal yet");
+            cluster[removed].handle(crate::Event::Expelled { by: NodeId(other) });
+            cluster.advance(1_000);
+        }
+        let why = format!("node {removed} was removed from the cluster");
+        assert!(obstacle(&cluster, removed).starts_with(&why), "{}", obstacle(&cluster, removed));
+        cluster.advance(20_000);
+        let removed_leads = cluster[removed].shard.context.driver.leadership(RaftGroupId::METADATA);
+        assert!(!matches!(removed_leads, Some(chronik_raft::leadership::Leadership::Leader { .. })));
+        // Even if its registration reached the controller, it would be rejected.
+        let broker = cluster[removed].shard.controller.as_ref().expect("shard 0").own.clone();
+        let reply = cluster.admin(ControllerRequest::Register(NodeId(removed), Box::new(broker)));
+        assert!(
+            matches!(&reply, ControllerReply::Refused(_, why) if why.contains("was removed")),
+            "{reply:?}"
+        );
+        // With an empty disk it is a new node.
+        cluster.heal();
+        cluster.kill(removed, true);
+        cluster.advance(8_000);
+        cluster.restart_wiped(removed);
+        cluster.wait_until("the wiped node has joined again", is_whole);
+        assert_eq!(obstacle(&cluster, removed), "");
+    }
+}
+
+/// A replica that was lost with its disk must get no messages, because the new replica on that node would
+/// discard them all. It must be removed first, because if both replicas were voters, losing one more node
+/// would cost the quorum.
+#[test]
+fn replica_lost_with_its_disk_is_removed_first_and_gets_no_messages() {
+    use std::cell::Cell;
+    use std::rc::Rc;
+    let mut cluster = formed();
+    assert_eq!(create_through(&mut cluster, 1, TOPIC, 3), 0);
+    let group = cluster[1].group(TOPIC, 0);
+    let leader = cluster.leader(group);
+    let victim = cluster.others(leader)[0];
+    let placed = cluster[leader].shard.context.partitions[&group].members.clone();
+    let old =
+        placed.iter().find(|replica| replica.node == NodeId(victim)).expect("a replica on each node").peer;
+    cluster.kill(victim, true);
+    cluster.advance(8_000);
+    // Keep the new replica from catching up for now.
+    let sent = Rc::new(Cell::new(0));
+    let count = Rc::clone(&sent);
+    cluster.lose = Some(Box::new(move |_, to, message| {
+        let messages = match message {
+            PeerMessage::Raft { group, message } => vec![(*group, message)],
+            PeerMessage::Heartbeats(list) => list.iter().map(|(group, message)| (*group, message)).collect(),
+            _ => return false,
+        };
+        let of_group = messages.iter().filter(|(of, _)| *of == group);
+        count.set(count.get() + of_group.filter(|(_, message)| message.to == old.0).count());
+        to == NodeId(victim) && messages.iter().any(|(of, message)| *of == group && message.to != old.0)
+    }));
+    cluster.restart_wiped(victim);
+    cluster.wait_until("the replacement replica is assigned", |cluster| {
+        cluster[leader].shard.context.partitions[&group].members.len() == 4
+    });
+    let voters = |cluster: &Cluster| {
+        cluster[leader].shard.context.driver.configuration(group).unwrap().get_voters().to_vec()
+    };
+    assert!(
+        voters(&cluster).contains(&old.0),
+        "the old replica is a voter until a membership change removes it"
+    );
+    cluster.wait_until("the old replica is removed", |cluster| !voters(cluster).contains(&old.0));
+    for _ in 0..10 {
+        let records = records_of(&[b"value"], WALL_MS);
+        let outcome = cluster.produce(leader, group, records, Acks::All);
+        assert_eq!(outcome.error, chronik_net_codec::ErrorCode::None);
+        cluster.advance(200);
+    }
+    assert_eq!(voters(&cluster).len(), 2, "the replacement is not a voter yet");
+    assert_eq!(sent.get(), 0, "no messages are sent to the lost replica");
+    cluster.lose = None;
+    cluster.wait_until("the partition has three replicas and no reassignment", |cluster| {
+        let view =
+            &cluster[leader].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0];
+        view.replicas.len() == 3 && !view.is_reassigning()
+    });
+}

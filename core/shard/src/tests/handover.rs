@@ -1,0 +1,170 @@
+//! Tests of leadership transfers.
+
+use bytes::BytesMut;
+use chronik_core_config::layers::ConfigMap;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::*;
+use crate::Event;
+use crate::message::*;
+
+fn value() -> BytesMut {
+    records_of(&[b"value"], WALL_MS)
+}
+
+fn transfer(cluster: &mut Cluster, at: i32, group: RaftGroupId, to: Option<i32>) -> Result<(), ErrorCode> {
+    match cluster.answer(at, Request::TransferLeader { group, to: to.map(NodeId) }) {
+        Reply::Transferred(result) => result,
+        other => panic!("expected a reply to TransferLeader, got {other:?}"),
+    }
+}
+
+/// Returns the node of the preferred replica.
+fn preferred(cluster: &Cluster, group: RaftGroupId) -> i32 {
+    cluster[1].shard.context.partitions[&group].members[0].node.0
+}
+
+#[test]
+fn shutdown_transfers_all_leaderships_and_redirects_clients() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 6, &[]);
+    let stopping = cluster.leader(group);
+    let groups: Vec<RaftGroupId> = (0..6).map(|number| cluster[1].group(TOPIC, number)).collect();
+    let calls: Vec<(RaftGroupId, Call)> = groups
+        .iter()
+        .map(|group| (*group, cluster.ask_produce(stopping, *group, value(), Acks::All)))
+        .collect();
+    cluster[stopping].handle(Event::Stop);
+    let mut produced = 0;
+    cluster.wait_until("the node has stopped", |cluster| cluster[stopping].shard.has_stopped());
+    for (group, call) in calls {
+        let outcome = cluster.produced(stopping, call).expect("answered");
+        produced += i32::from(outcome.error == ErrorCode::None);
+        if outcome.error != ErrorCode::None {
+            assert_eq!(outcome.error, ErrorCode::NotLeaderOrFollower);
+            assert!(
+                outcome.leader.is_some_and(|leader| leader.node.0 != stopping),
+                "the leader hint for {group:?} names another node"
+            );
+        }
+    }
+    assert!(produced > 0, "batches are written for partitions that the node led when the shutdown began");
+    for group in groups.into_iter().chain([RaftGroupId::METADATA]) {
+        let leader = cluster.leader_now(group).expect("a new leader exists immediately");
+        assert_ne!(leader, stopping);
+    }
+    let late = cluster.produce(stopping, group, value(), Acks::All);
+    let leader = cluster.leader(group);
+    assert_eq!(
+        (late.error, late.leader.map(|leader| leader.node.0)),
+        (ErrorCode::NotLeaderOrFollower, Some(leader))
+    );
+    assert_eq!(cluster.fetch(stopping, group, 0).leader.map(|leader| leader.node.0), Some(leader));
+}
+
+#[test]
+fn shutdown_completes_without_a_successor() {
+    let (mut cluster, _, leader) = Cluster::led();
+    for other in cluster.others(leader) {
+        cluster.kill(other, true);
+    }
+    cluster[leader].handle(Event::Stop);
+    cluster.wait_until("the node has stopped", |cluster| cluster[leader].shard.has_stopped());
+}
+
+#[test]
+fn a_leadership_is_transferred_on_request() {
+    let (mut cluster, group, leader) = Cluster::led();
+    let others = cluster.others(leader);
+    assert_eq!(transfer(&mut cluster, others[0], group, None), Err(ErrorCode::NotLeaderOrFollower));
+    assert_eq!(transfer(&mut cluster, leader, group, Some(leader)), Err(ErrorCode::ElectionNotNeeded));
+    assert_eq!(transfer(&mut cluster, leader, group, Some(9)), Err(ErrorCode::PreferredLeaderNotAvailable));
+    assert_eq!(transfer(&mut cluster, leader, group, Some(others[0])), Ok(()));
+    assert_eq!(cluster.leader(group), others[0]);
+    cluster.kill(others[1], true);
+    assert_eq!(
+        transfer(&mut cluster, others[0], group, Some(others[1])),
+        Err(ErrorCode::PreferredLeaderNotAvailable)
+    );
+    cluster.pause(leader);
+    assert_eq!(
+        transfer(&mut cluster, others[0], group, Some(leader)),
+        Err(ErrorCode::PreferredLeaderNotAvailable),
+        "the transfer times out"
+    );
+}
+
+/// Kills and restarts a node. Returns the seconds until that node leads all these Raft groups again.
+fn seconds_until_it_leads_again(cluster: &mut Cluster, node: i32, groups: &[RaftGroupId]) -> u64 {
+    cluster.kill(node, true);
+    groups.iter().for_each(|group| assert_ne!(cluster.leader(*group), node));
+    cluster.restart(node);
+    let leads_all = |_: &u64| {
+        cluster.advance(1_000);
+        groups.iter().all(|group| cluster.leader_now(*group) == Some(node))
+    };
+    (1..=100).find(leads_all).expect("leadership returns")
+}
+
+#[test]
+fn preferred_replicas_lead_from_the_start_and_again_seconds_after_a_restart() {
+    let mut cluster = Cluster::new();
+    cluster.topic(TOPIC, 150, &[]);
+    let groups: Vec<_> = (0..150).map(|number| cluster[1].group(TOPIC, number)).collect();
+    let of_node_3: Vec<_> =
+        groups.into_iter().filter(|group| cluster.leader_now(*group) == Some(3)).collect();
+    assert_eq!(of_node_3.len(), 50);
+    assert!((5..=7).contains(&seconds_until_it_leads_again(&mut cluster, 3, &of_node_3)));
+}
+
+#[test]
+fn a_node_that_keeps_failing_waits_longer_each_time_until_it_has_been_stable() {
+    let (mut cluster, group, first) = Cluster::led();
+    let waits = [0; 3].map(|_| seconds_until_it_leads_again(&mut cluster, first, &[group]));
+    assert!(waits[0] <= 7 && (10..=12).contains(&waits[1]) && (20..=22).contains(&waits[2]), "{waits:?}");
+    cluster.advance(20_000);
+    assert!(seconds_until_it_leads_again(&mut cluster, first, &[group]) <= 7);
+}
+
+#[test]
+fn configured_imbalance_check_interval_is_honoured() {
+    let every = ("leader.imbalance.check.interval.seconds".to_owned(), "40".to_owned());
+    let mut cluster = Cluster::with(&Setup { configs: ConfigMap::from([every]), ..Setup::default() });
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let first = preferred(&cluster, group);
+    assert!((35..=41).contains(&seconds_until_it_leads_again(&mut cluster, first, &[group])));
+}
+
+#[test]
+fn leadership_does_not_return_to_a_replica_that_lags_within_the_isr() {
+    let (mut cluster, group, first) = Cluster::led();
+    let other = cluster.others(first)[0];
+    transfer(&mut cluster, first, group, Some(other)).expect("the transfer succeeds");
+    cluster.lose = Some(Box::new(move |_, to, message| {
+        to.0 == first && matches!(message, PeerMessage::Raft { message, .. } if !message.entries.is_empty())
+    }));
+    for _ in 0..150 {
+        let call = cluster.ask_produce(other, group, records_of(&[b"x"], WALL_MS), Acks::All);
+        cluster.settle();
+        assert!(cluster.produced(other, call).is_some(), "no transfer holds the producer back");
+        cluster.advance(100);
+    }
+    assert!(cluster.in_sync(other, group).contains(&first));
+    cluster.lose = None;
+    cluster.wait_until("leadership returns", |cluster| cluster.leader_now(group) == Some(first));
+}
+
+#[test]
+fn leaders_stay_where_they_are_when_balance_is_off() {
+    let configs =
+        [("leader.imbalance.check.interval.seconds", "1"), ("auto.leader.rebalance.enable", "false")];
+    let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let mut cluster = Cluster::with(&Setup { configs: ConfigMap::from(configs), ..Setup::default() });
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let leader = cluster.leader(group);
+    let other = cluster.others(leader).into_iter().find(|other| *other != preferred(&cluster, group));
+    transfer(&mut cluster, leader, group, other).expect("the transfer succeeds");
+    cluster.advance(15_000);
+    assert_eq!(Some(cluster.leader(group)), other);
+}

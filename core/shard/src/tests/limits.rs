@@ -1,0 +1,53 @@
+//! At a limit the shard rejects the request and counts the rejection. Previously accepted data keeps its
+//! guarantees.
+
+use chronik_core_metadata::requests::ControllerReply;
+use chronik_net_codec::ErrorCode;
+
+use super::*;
+use crate::message::Reply;
+use crate::metrics::limits::Limit;
+
+#[test]
+fn at_the_limit_of_producers_new_ones_are_rejected_and_known_ones_stay_deduplicated() {
+    let mut setup = Setup::default();
+    setup.limits.producers_max = 3;
+    let mut rig = Rig::with(setup);
+    let group = rig.topic(TOPIC, 1, &[]);
+    for id in 0..3 {
+        assert_eq!(rig.produce(group, idempotent(id, 0, 0, 1)).error, ErrorCode::None);
+    }
+    rig.advance(2_000);
+    let refused = rig.produce(group, idempotent(3, 0, 0, 1));
+    assert_eq!(refused.error, ErrorCode::ThrottlingQuotaExceeded);
+    assert!(refused.message.is_some_and(|message| message.contains("producer.id.expiration.ms")));
+    assert_eq!(rig.shard.metrics().limits.get(Limit::Producers), 1);
+    assert_eq!(
+        rig.produce(group, idempotent(0, 0, 0, 1)).base_offset.0,
+        0,
+        "a retry gets the original offset"
+    );
+    assert_eq!(
+        rig.produce(group, idempotent(0, 0, 1, 1)).base_offset.0,
+        3,
+        "a known producer's next batch is accepted"
+    );
+    assert_eq!(rig.produce(group, records_of(&[b"no producer id"], WALL_MS)).base_offset.0, 4);
+}
+
+#[test]
+fn metadata_that_would_outgrow_its_limit_is_rejected_and_the_node_restarts() {
+    let mut setup = Setup::default();
+    setup.limits.metadata_bytes_max = 4 << 10;
+    let mut rig = Rig::with(setup);
+    let mut create = |number: usize| {
+        let Reply::Controller(reply) = rig.answer(creation(&format!("{number:0>200}"), 1, &[])) else {
+            panic!()
+        };
+        matches!(&*reply, ControllerReply::CreateTopics(created) if created.topics[0].error_code == 0)
+    };
+    let created = (0..40).take_while(|number| create(*number)).count();
+    assert!((3..20).contains(&created), "{created} topics were created before the limit");
+    assert_eq!(rig.shard.metrics().limits.get(Limit::MetadataSize), 1);
+    assert_eq!(rig.crash().shard.context.snapshot.topics.len(), created);
+}

@@ -1,0 +1,103 @@
+//! Tests that many new topics are created a few at a time, and that responses do not wait for leaders that
+//! cannot be elected.
+
+use chronik_net_codec::messages::CreateTopicsRequest;
+use chronik_net_codec::messages::create_topics_request::CreatableTopic;
+use chronik_net_codec::{StrBytes, messages::TopicName};
+use chronik_wal::types::RaftGroupId;
+
+use super::*;
+use crate::controller::{ControllerReply, ControllerRequest};
+use crate::message::*;
+
+const TOPICS: usize = 1_200;
+
+fn many() -> Request {
+    let topic = |number: usize| {
+        CreatableTopic::default()
+            .with_name(TopicName(StrBytes::from_string(format!("many-{number}"))))
+            .with_num_partitions(1)
+            .with_replication_factor(3)
+    };
+    let request = CreateTopicsRequest::default().with_topics((0..TOPICS).map(topic).collect());
+    Request::Controller { request: Box::new(ControllerRequest::CreateTopics(request)), timeout_ms: 10_000 }
+}
+
+fn made(cluster: &Cluster, node: i32) -> usize {
+    cluster[node].shard.context.partitions.len() - 1
+}
+
+#[test]
+fn many_topics_are_created_a_few_at_a_time_and_all_become_quiescent() {
+    let mut cluster = Cluster::new();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let call = cluster[controller].ask(many());
+    let mut awake_max = 0;
+    for _ in 0..100_000 {
+        if !cluster.step() {
+            cluster.advance(1);
+        }
+        let driver = &cluster[controller].shard.context.driver;
+        awake_max = awake_max.max(driver.group_count() - driver.resting_count());
+        if made(&cluster, controller) == TOPICS {
+            break;
+        }
+    }
+    assert!(awake_max < TOPICS / 2, "{awake_max} Raft groups were active at once");
+    let Reply::Controller(reply) = cluster.answer_to(controller, call) else {
+        panic!("expected a controller reply")
+    };
+    let ControllerReply::CreateTopics(response) = *reply else { panic!("expected a reply to CreateTopics") };
+    assert!(response.topics.iter().all(|topic| topic.error_code == 0));
+    cluster.wait_until(
+        "all partitions are created, have a leader and are quiescent on every node",
+        |cluster| {
+            cluster.names().into_iter().all(|node| {
+                let driver = &cluster[node].shard.context.driver;
+                let topics = &cluster[node].shard.context.snapshot.topics;
+                let is_led = |name: usize| {
+                    topics
+                        .get(&*format!("many-{name}"))
+                        .is_some_and(|view| view.partitions[0].leader.is_some())
+                };
+                made(cluster, node) == TOPICS
+                    && (0..TOPICS).all(is_led)
+                    && driver.group_count() - driver.resting_count() <= 1
+            })
+        },
+    );
+}
+
+#[test]
+fn creating_a_topic_without_a_quorum_succeeds_after_a_short_wait() {
+    let mut cluster = Cluster::new();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let others = cluster.others(controller);
+    // The other nodes have not noticed yet that this node is down.
+    cluster.kill(others[1], false);
+    let begun_ms = cluster.now.mono_ms;
+    let mut request = creation_of(TOPIC, 1, 2, &[]);
+    if let Request::Controller { request, timeout_ms } = &mut request
+        && let ControllerRequest::CreateTopics(creation) = &mut **request
+    {
+        *timeout_ms = 60_000;
+        let assignment =
+            chronik_net_codec::messages::create_topics_request::CreatableReplicaAssignment::default()
+                .with_partition_index(0)
+                .with_broker_ids([controller, others[1]].map(|node| node.into()).to_vec());
+        creation.topics[0].num_partitions = -1;
+        creation.topics[0].replication_factor = -1;
+        creation.topics[0].assignments = vec![assignment];
+    }
+    let Reply::Controller(reply) = cluster.answer(controller, request) else {
+        panic!("expected a controller reply")
+    };
+    let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
+    assert_eq!(made.topics[0].error_code, 0, "{made:?}");
+    let waited_ms = cluster.now.mono_ms - begun_ms;
+    assert!((1_000..2_000).contains(&waited_ms), "the response took {waited_ms} ms of simulated time");
+    let group = cluster[controller].group(TOPIC, 0);
+    assert_eq!(cluster.leader_now(group), None, "the partition has no quorum");
+    cluster.restart(others[1]);
+    cluster.leader(group);
+}

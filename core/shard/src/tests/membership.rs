@@ -1,0 +1,470 @@
+//! Tests of adding and removing replicas while clients are active.
+
+use bytes::BytesMut;
+use chronik_core_metadata::snapshot::PartitionView;
+use chronik_net_codec::messages::AlterPartitionReassignmentsRequest;
+use chronik_net_codec::messages::alter_partition_reassignments_request::{
+    ReassignablePartition, ReassignableTopic,
+};
+use chronik_net_codec::messages::{BrokerId, TopicName};
+use chronik_net_codec::{ErrorCode, StrBytes};
+use chronik_raft::eraftpb::MessageType;
+use chronik_wal::shard_wal::{shard_directory, slot_path};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, ShardId};
+
+use super::*;
+use crate::controller::{ControllerReply, ControllerRequest};
+use crate::message::*;
+
+fn value(bytes: usize) -> BytesMut {
+    records_of(&[&vec![7; bytes]], WALL_MS)
+}
+
+/// Reassigns partition 0 of the topic to these nodes.
+pub(super) fn reassign(cluster: &mut Cluster, nodes: &[i32]) {
+    reassign_partition(cluster, 0, nodes);
+}
+
+fn reassign_partition(cluster: &mut Cluster, number: i32, nodes: &[i32]) {
+    let replicas = nodes.iter().map(|node| BrokerId(*node)).collect();
+    let partition =
+        ReassignablePartition::default().with_partition_index(number).with_replicas(Some(replicas));
+    let topic = ReassignableTopic::default()
+        .with_name(TopicName(StrBytes::from_static_str(TOPIC)))
+        .with_partitions(vec![partition]);
+    let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
+    let ControllerReply::Reassign(response) = cluster.admin(ControllerRequest::Reassign(request)) else {
+        panic!("expected a reply to AlterPartitionReassignments")
+    };
+    assert_eq!(response.responses[0].partitions[0].error_code, 0, "{response:?}");
+}
+
+/// The topic's partition 0, as node 1 knows it.
+pub(super) fn view(cluster: &Cluster) -> PartitionView {
+    cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions[0].clone()
+}
+
+/// The nodes that hold a replica.
+fn holders(cluster: &Cluster, group: RaftGroupId) -> Vec<i32> {
+    let holds = |node: &i32| cluster[*node].shard.context.partitions.contains_key(&group);
+    cluster.names().into_iter().filter(holds).collect()
+}
+
+/// Produces continuously until the reassignment is complete. Returns the number of acknowledged records.
+fn reach(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) -> usize {
+    let mut acknowledged = 0;
+    for _ in 0..1_000 {
+        let leader = cluster.leader(group);
+        let outcome = cluster.produce(leader, group, value(10), Acks::All);
+        acknowledged += usize::from(outcome.error == ErrorCode::None);
+        let view = view(cluster);
+        let placed: Vec<i32> = view.replicas.iter().map(|replica| replica.node.0).collect();
+        if placed == nodes && !view.is_reassigning() {
+            cluster.settle();
+            return acknowledged;
+        }
+        cluster.advance(10);
+    }
+    panic!("the reassignment to {nodes:?} never completes");
+}
+
+#[test]
+fn a_partition_grows_from_one_node_to_three() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
+    let leader = cluster.leader(group);
+    for _ in 0..20 {
+        cluster.produce(leader, group, value(10), Acks::All);
+    }
+    reassign(&mut cluster, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
+    let target = [leader, leader % 3 + 1, (leader + 1) % 3 + 1];
+    let more = reach(&mut cluster, group, &target);
+    assert_eq!(holders(&cluster, group), [1, 2, 3]);
+    cluster.wait_until("all are in sync", |cluster| cluster.in_sync(leader, group).len() == 3);
+    cluster.kill(leader, true);
+    assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
+}
+
+/// When replicas are added to a partition that has fewer than `min.insync.replicas`, Kafka rejects acks=all
+/// until the new replicas have caught up. Here a new replica raises the required ISR size only once it has
+/// caught up.
+#[test]
+fn required_isr_size_grows_with_the_replicas_and_no_write_is_rejected() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic_of(TOPIC, 1, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.leader(group);
+    reassign(&mut cluster, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
+    while cluster.in_sync(leader, group).len() < 3 || holders(&cluster, group).len() < 3 {
+        for _ in 0..3 {
+            let outcome = cluster.produce(leader, group, value(10), Acks::All);
+            assert_eq!(outcome.error, ErrorCode::None, "with {:?} in sync", cluster.in_sync(leader, group));
+        }
+        cluster.advance(5);
+    }
+    reach(&mut cluster, group, &[leader, leader % 3 + 1, (leader + 1) % 3 + 1]);
+    let gone = cluster.others(leader)[0];
+    cluster.kill(gone, true);
+    let outcome = cluster.produce(leader, group, value(10), Acks::All);
+    assert_eq!(outcome.error, ErrorCode::NotEnoughReplicas, "with three replicas, all three must be in sync");
+}
+
+/// Returns whether all partitions of the topic have these replicas, according to node 1.
+fn all_are_on(cluster: &Cluster, nodes: &[i32]) -> bool {
+    let views = &cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
+    let mut nodes: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
+    nodes.sort_unstable();
+    views.iter().all(|view| {
+        let mut placed: Vec<NodeId> = view.replicas.iter().map(|replica| replica.node).collect();
+        placed.sort_unstable();
+        placed == nodes && !view.is_reassigning()
+    })
+}
+
+/// The test has more partitions than may catch up concurrently. Each gains two replicas, and nothing is
+/// produced.
+#[test]
+fn many_quiescent_partitions_grow_from_one_node_to_three() {
+    let mut cluster = Cluster::new();
+    cluster.topic_of(TOPIC, 24, 1, &[]);
+    cluster.advance(1_000);
+    for number in 0..24 {
+        reassign_partition(&mut cluster, number, &[1, 2, 3]);
+    }
+    cluster.wait_until("all partitions have three replicas", |cluster| all_are_on(cluster, &[1, 2, 3]));
+}
+
+/// New replicas on a node that is down do not delay new replicas on other nodes.
+#[test]
+fn node_that_is_down_delays_only_its_own_new_replicas() {
+    let mut cluster = Cluster::new();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let victim = cluster.others(controller)[0];
+    let other = cluster.others(controller)[1];
+    cluster.topic_of(TOPIC, 24, 1, &[]);
+    cluster.kill(victim, true);
+    cluster.advance(1_000);
+    let snapshot = cluster[controller].shard.context.snapshot.clone();
+    let views = snapshot.topic(TOPIC).expect("the topic exists").partitions.clone();
+    let alive = (0..).zip(&views).filter(|(_, view)| view.replicas[0].node != NodeId(victim));
+    let alive: Vec<i32> = alive.map(|(number, _)| number).collect();
+    assert!(alive.len() > 8, "more partitions than may catch up concurrently: {alive:?}");
+    for number in &alive {
+        reassign_partition(&mut cluster, *number, &[victim, controller, other]);
+    }
+    cluster.wait_until("the running nodes have all their new replicas", |cluster| {
+        alive.iter().all(|number| {
+            let group = views[*number as usize].group;
+            let Some(leader) = cluster.leader_now(group) else { return false };
+            let configuration = cluster[leader].shard.context.driver.configuration(group);
+            configuration.is_some_and(|members| members.get_voters().len() == 2)
+        })
+    });
+    cluster.restart(victim);
+    cluster.wait_until("the restarted node has all its new replicas", |cluster| {
+        let views =
+            &cluster[controller].shard.context.snapshot.topic(TOPIC).expect("the topic exists").partitions;
+        alive.iter().all(|number| {
+            let view = &views[*number as usize];
+            view.replicas.len() == 3 && !view.is_reassigning()
+        })
+    });
+}
+
+#[test]
+fn a_partition_moves_to_other_nodes_and_its_leader_goes_last() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
+    let old = cluster.leader(group);
+    for _ in 0..20 {
+        cluster.produce(old, group, value(10), Acks::All);
+    }
+    let others = cluster.others(old);
+    reassign(&mut cluster, &others);
+    let more = reach(&mut cluster, group, &others);
+    cluster.wait_until("the old node has removed its replica", |cluster| holders(cluster, group) == others);
+    assert_eq!(cluster.read_all(group, 0).len(), 20 + more);
+    let leader = cluster.leader(group);
+    let voters = cluster[leader]
+        .shard
+        .context
+        .driver
+        .configuration(group)
+        .expect("the Raft group exists")
+        .voters
+        .len();
+    assert_eq!(voters, 2);
+    cluster.kill(old, true);
+    assert_eq!(cluster.produce(leader, group, value(10), Acks::All).error, ErrorCode::None);
+}
+
+/// The removal is cancelled at various times. The replica may have left the Raft group by then, although the
+/// metadata lists no replica as being added.
+#[test]
+fn replica_comes_back_when_its_removal_is_cancelled() {
+    for wait_ms in [0, 40, 80, 120, 160, 200, 300] {
+        let mut cluster = Cluster::new();
+        let group = cluster.topic_of(TOPIC, 1, 3, &[]);
+        let leader = cluster.leader(group);
+        let goes = cluster.others(leader)[1];
+        let stays = [leader, cluster.others(leader)[0]];
+        let all = [stays[0], stays[1], goes];
+        reassign(&mut cluster, &stays);
+        cluster.advance(wait_ms);
+        reassign(&mut cluster, &all);
+        cluster.wait_until("all three replicas are voters", |cluster| {
+            let configuration = cluster[leader].shard.context.driver.configuration(group);
+            let all_vote = configuration.is_some_and(|members| members.get_voters().len() == 3);
+            all_vote
+                && !cluster[leader].shard.context.driver.is_changing_members(group)
+                && all_are_on(cluster, &all)
+        });
+        cluster.advance(3_000);
+        let configuration =
+            cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists");
+        assert_eq!(configuration.get_voters().len(), 3, "cancelled after {wait_ms} ms: {configuration:?}");
+    }
+}
+
+/// The addition of a replica is cancelled while its membership change is still uncommitted. The Raft
+/// configuration then matches the target for a while, but the replica must still be removed once it has
+/// joined.
+#[test]
+fn replica_whose_addition_is_cancelled_while_it_joins_is_removed() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic_of(TOPIC, 1, 2, &[]);
+    let leader = cluster.leader(group);
+    let views = |cluster: &Cluster| {
+        cluster[leader].shard.context.snapshot.topic(TOPIC).expect("there").partitions[0].clone()
+    };
+    let stay: Vec<i32> = views(&cluster).replicas.iter().map(|replica| replica.node.0).collect();
+    let comes = cluster.names().into_iter().find(|node| !stay.contains(node)).expect("a third node");
+    // Drop appends but not heartbeats, so that nothing is committed and the leader stays.
+    cluster.lose = Some(Box::new(move |_, _, message| match message {
+        PeerMessage::Raft { group: of, message } => {
+            *of == group && message.get_msg_type() == MessageType::MsgAppend
+        }
+        _ => false,
+    }));
+    reassign(&mut cluster, &[stay[0], stay[1], comes]);
+    let is_changing = |cluster: &Cluster| cluster[leader].shard.context.driver.is_changing_members(group);
+    cluster.wait_until("the replica is being added", is_changing);
+    reassign(&mut cluster, &stay);
+    cluster.advance(400);
+    assert!(
+        is_changing(&cluster) && cluster.leader(group) == leader,
+        "the membership change is still pending"
+    );
+    cluster.lose = None;
+    cluster.wait_until("the reassignment is complete", |cluster| {
+        !views(cluster).is_reassigning() && !is_changing(cluster)
+    });
+    cluster.advance(3_000);
+    let members = cluster[leader].shard.context.driver.configuration(group).expect("the Raft group exists");
+    assert_eq!((members.get_voters().len(), members.get_learners()), (2, &[][..]), "{members:?}");
+}
+
+/// A new replica gets the state below the log start as a snapshot, and the entries that are only in files
+/// through file reads.
+#[test]
+fn a_new_replica_is_filled_from_the_log_start_on() {
+    let limits = crate::ShardLimits { tail_bytes_max: 512 << 10, ..Setup::default().limits };
+    let mut cluster = Cluster::with(&Setup { limits, ..Setup::default() });
+    let group = cluster.topic_of(TOPIC, 1, 1, &[("segment.bytes", "1048576")]);
+    let leader = cluster.leader(group);
+    for _ in 0..30 {
+        cluster.produce(leader, group, value(100_000), Acks::All);
+        cluster.advance(50);
+    }
+    cluster.advance(2_000);
+    let items = vec![DeleteItem { group, before: KafkaOffset(15) }];
+    let deleted = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+    assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(15))));
+    cluster.advance(1_000);
+    let start = cluster[leader].shard.context.driver.log_start(group).expect("the Raft group exists");
+    assert!(start.index.0 > 0, "the Raft log start has moved");
+    let target = [leader, leader % 3 + 1];
+    reassign(&mut cluster, &target);
+    let more = reach(&mut cluster, group, &target) as i64;
+    cluster.wait_until("the new replica has caught up", |cluster| {
+        cluster.high_watermark(target[1], group) == 30 + more
+    });
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
+    match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(target[1])) }) {
+        Reply::Transferred(result) => assert_eq!(result, Ok(())),
+        other => panic!("expected a reply to TransferLeader, got {other:?}"),
+    }
+    assert_eq!(cluster.leader(group), target[1]);
+    assert_eq!(cluster.read_all(group, 15), (15..30 + more).collect::<Vec<_>>());
+    assert_eq!(cluster[target[1]].shard.context.partitions[&group].log_start, KafkaOffset(15));
+}
+
+/// A joining replica must know the configuration index of its initial members. Otherwise it would replace
+/// them with older configurations while it replays the log.
+#[test]
+fn joining_replica_does_not_reapply_old_configurations() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
+    let first = cluster.leader(group);
+    let (second, third) = (cluster.others(first)[0], cluster.others(first)[1]);
+    let mut acknowledged = 0;
+    for target in [vec![first, second], vec![second]] {
+        reassign(&mut cluster, &target);
+        acknowledged += reach(&mut cluster, group, &target);
+    }
+    let state_of = |cluster: &Cluster, node: i32| {
+        let driver = &cluster[node].shard.context.driver;
+        driver.state(group).map(|state| (state.configuration_index, driver.log_start(group)))
+    };
+    let Some((told, log_start)) = state_of(&cluster, second) else { panic!("the leader has the Raft group") };
+    assert!(told.0 >= 5, "several configuration changes have been applied: {told}");
+    assert_eq!(log_start.map(|start| start.index.0), Some(0), "no snapshot will be sent");
+    reassign(&mut cluster, &[second, third]);
+    cluster.wait_until("the new replica is created", |cluster| state_of(cluster, third).is_some());
+    let voters = |cluster: &Cluster, node: i32| {
+        let members = cluster[node].shard.context.driver.configuration(group).expect("the Raft group exists");
+        members.get_voters().iter().copied().collect::<std::collections::BTreeSet<u64>>()
+    };
+    let mut power_cut = false;
+    for _ in 0..400 {
+        if let Some((index, _)) = state_of(&cluster, third) {
+            assert!(index >= told, "the configuration index {index} is below the initial {told}");
+            if !power_cut && index > told {
+                power_cut = true;
+                cluster.kill(third, true);
+                cluster.restart(third);
+            }
+        }
+        cluster.advance(5);
+    }
+    acknowledged += reach(&mut cluster, group, &[second, third]);
+    assert!(power_cut);
+    assert_eq!(voters(&cluster, third), voters(&cluster, second));
+    assert_eq!(voters(&cluster, third).len(), 2);
+    cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(second, group).len() == 2);
+    assert_eq!(cluster.read_all(group, 0).len(), acknowledged);
+}
+
+/// After a Raft snapshot is installed, the replica's log is shorter than the leader's was when it took the
+/// snapshot, until the missing entries arrive. A power cut at any step of that period must not lose the
+/// producers whose batches are all below the log start.
+#[test]
+fn producers_below_the_log_start_are_known_after_a_power_cut_while_a_snapshot_is_installed() {
+    for steps in 0..8 {
+        let limits = crate::ShardLimits { tail_bytes_max: 512 << 10, ..Setup::default().limits };
+        let mut cluster = Cluster::with(&Setup { limits, ..Setup::default() });
+        let group = cluster.topic_of(TOPIC, 1, 1, &[("segment.bytes", "1048576")]);
+        let leader = cluster.leader(group);
+        let old = |cluster: &mut Cluster, node| {
+            let outcome = cluster.produce(node, group, idempotent(5, 0, 0, 1), Acks::All);
+            (outcome.error, outcome.base_offset.0)
+        };
+        assert_eq!(old(&mut cluster, leader), (ErrorCode::None, 0));
+        for sequence in 0..24 {
+            cluster.produce(leader, group, value(100_000), Acks::All);
+            cluster.produce(leader, group, idempotent(6, 0, sequence, 1), Acks::All);
+            cluster.advance(50);
+        }
+        cluster.advance(2_000);
+        let items = vec![DeleteItem { group, before: KafkaOffset(24) }];
+        let deleted = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+        assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(24))));
+        cluster.advance(1_000);
+        let start = |cluster: &Cluster, node: i32| {
+            cluster[node].shard.context.driver.log_start(group).map_or(0, |start| start.index.0)
+        };
+        assert!(start(&cluster, leader) > 0, "the Raft log start has moved");
+        let target = [leader, leader % 3 + 1];
+        let joiner = target[1];
+        // Deliver the snapshot, but drop all entries that follow it.
+        let mut is_sent = false;
+        cluster.lose = Some(Box::new(move |_, to, message| {
+            let PeerMessage::Raft { group: of, message } = message else { return false };
+            if *of != group || to != NodeId(joiner) {
+                return false;
+            }
+            is_sent |= message.get_msg_type() == MessageType::MsgSnapshot;
+            is_sent && message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty()
+        }));
+        reassign(&mut cluster, &target);
+        for _ in 0..100_000 {
+            if start(&cluster, joiner) > 0 {
+                break;
+            }
+            if !cluster.step() {
+                cluster.advance(5);
+            }
+        }
+        assert!(start(&cluster, joiner) > 0, "the snapshot is installed");
+        for _ in 0..steps {
+            cluster.step();
+        }
+        cluster.kill(joiner, true);
+        cluster.lose = None;
+        cluster.advance(100);
+        cluster.restart(joiner);
+        reach(&mut cluster, group, &target);
+        cluster.wait_until("the replica is in the ISR", |cluster| cluster.in_sync(leader, group).len() == 2);
+        match cluster.answer(leader, Request::TransferLeader { group, to: Some(NodeId(joiner)) }) {
+            Reply::Transferred(result) => assert_eq!(result, Ok(())),
+            other => panic!("expected a reply to TransferLeader, got {other:?}"),
+        }
+        assert_eq!(cluster.leader(group), joiner);
+        assert_eq!(old(&mut cluster, joiner), (ErrorCode::None, 0), "after {steps} steps");
+        let next = cluster.produce(joiner, group, idempotent(6, 0, 24, 1), Acks::All);
+        assert_eq!(next.error, ErrorCode::None);
+    }
+}
+
+/// A replica that lost its log also lost its vote. An empty replica under the same id could vote and
+/// acknowledge again (core/docs/safety.md, rule 8).
+#[test]
+fn corrupt_replica_does_not_restart_under_its_old_id_during_a_reassignment() {
+    let (mut cluster, group, leader) = Cluster::led();
+    let controller = cluster.leader(RaftGroupId::METADATA);
+    let damaged = cluster
+        .others(leader)
+        .into_iter()
+        .find(|node| *node != controller)
+        .expect("a node that leads neither Raft group");
+    for number in 0..10 {
+        let text = format!("the value of number {number}");
+        let sent = cluster.produce(leader, group, records_of(&[text.as_bytes()], WALL_MS), Acks::All);
+        assert_eq!(sent.error, ErrorCode::None);
+        cluster.advance(20);
+    }
+    let peer_of =
+        |cluster: &Cluster| cluster[damaged].shard.context.driver.state(group).map(|state| state.peer);
+    let old = peer_of(&cluster).expect("the node has a replica");
+    cluster.kill(damaged, true);
+    let path = slot_path(&shard_directory(std::path::Path::new("/chronik"), ShardId(0)), 0);
+    let contents = cluster[damaged].disk.contents(&path).expect("the first segment");
+    let needle = b"the value of number 3";
+    let at = contents
+        .windows(needle.len())
+        .position(|window| window == needle)
+        .expect("the value is in the WAL segment");
+    cluster[damaged].disk.flip_bit(&path, at as u64, 1);
+    // Block its requests for a new peer id for now.
+    cluster.lose = Some(Box::new(move |from, _, message| {
+        from == NodeId(damaged) && matches!(message, PeerMessage::Ask { .. })
+    }));
+    cluster.restart(damaged);
+    let is_damaged = |cluster: &Cluster| cluster[damaged].shard.context.damaged.contains_key(&group);
+    assert!(is_damaged(&cluster) && peer_of(&cluster).is_none());
+    reassign(&mut cluster, &[leader, damaged]);
+    cluster.wait_until("the node learns of the reassignment", |cluster| {
+        let snapshot = &cluster[damaged].shard.context.snapshot;
+        snapshot.topic(TOPIC).is_some_and(|topic| topic.partitions[0].is_reassigning())
+    });
+    cluster.advance(500);
+    assert!(
+        is_damaged(&cluster) && peer_of(&cluster).is_none(),
+        "the corrupt replica restarted under its old id {:?}",
+        peer_of(&cluster)
+    );
+    cluster.lose = None;
+    cluster.wait_until("the replica has a new peer id", |cluster| peer_of(cluster).is_some());
+    assert_ne!(peer_of(&cluster), Some(old));
+    cluster
+        .wait_until("the new replica has caught up", |cluster| cluster.high_watermark(damaged, group) == 10);
+}

@@ -1,0 +1,167 @@
+//! Tests that compressed batches with an untrusted header are stored, searched and retained as in Kafka.
+
+use bytes::BytesMut;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch::{self, BatchInfo};
+use chronik_wal::compress::{Compression, CompressionLevels};
+use chronik_wal::records::BatchBuilder;
+use chronik_wal::types::RaftGroupId;
+
+use super::*;
+use crate::message::*;
+
+const HOUR_MS: i64 = 3_600_000;
+const CODECS: [Compression; 5] =
+    [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
+
+/// Builds a batch with these record timestamps and `max_timestamp` in its header.
+fn batch_of(codec: Compression, times: &[i64], max_timestamp: i64) -> BytesMut {
+    let mut builder = BatchBuilder::new().compression(codec, CompressionLevels::default());
+    for time in times {
+        builder.push(*time, None, Some(b"value"));
+    }
+    let mut made = builder.build().expect("a batch");
+    let info = batch::peek(&made).expect("a header");
+    batch::store_max_timestamp(&mut made, &BatchInfo { max_timestamp, ..info });
+    made
+}
+
+/// Builds two batches with a wrong maximum timestamp in the header. kafkajs sends the last record's
+/// timestamp, and old versions of sarama send none.
+fn wrongly_headed(codec: Compression) -> [BytesMut; 2] {
+    let times = [WALL_MS, WALL_MS - HOUR_MS];
+    [batch_of(codec, &times, WALL_MS - HOUR_MS), batch_of(codec, &times, -1)]
+}
+
+fn known(group: RaftGroupId, records: BytesMut) -> Request {
+    let item = ProduceItem { group, records, header: HeaderTrust::Known, transaction: None };
+    Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 5_000, items: vec![item] })
+}
+
+fn outcome(reply: Option<Reply>) -> ProduceOutcome {
+    match reply {
+        Some(Reply::Produce(mut outcomes)) => outcomes.remove(0),
+        other => panic!("expected a reply to Produce, got {other:?}"),
+    }
+}
+
+#[test]
+fn the_greatest_timestamp_is_that_of_the_records() {
+    for codec in CODECS {
+        let mut rig = Rig::new();
+        let group = rig.topic(TOPIC, 1, &[]);
+        for (offset, records) in (0..).zip(wrongly_headed(codec)) {
+            let outcome = rig.produce(group, records);
+            assert_eq!((outcome.error, outcome.base_offset.0), (ErrorCode::None, 2 * offset), "{codec:?}");
+            let stored = rig.fetch(group, 2 * offset).records;
+            batch::check_crc(&stored[0]).expect("the CRC matches the corrected header");
+            assert_eq!(batch::peek(&stored[0]).expect("a header").max_timestamp, WALL_MS, "{codec:?}");
+        }
+        for in_files in [false, true] {
+            let found = rig.list_offset(group, WALL_MS - 60_000).offset.0;
+            assert_eq!(found, 0, "{codec:?}, in files: {in_files}");
+            assert_eq!(rig.list_offset(group, -3).offset.0, 0, "{codec:?}, in files: {in_files}");
+            rig.advance(2_000);
+        }
+    }
+}
+
+#[test]
+fn retention_keeps_fresh_records_whatever_the_header_says() {
+    for codec in CODECS {
+        let mut rig = Rig::new();
+        let group = rig.topic(TOPIC, 1, &[("retention.ms", "1800000"), ("file.delete.delay.ms", "0")]);
+        for records in wrongly_headed(codec) {
+            assert_eq!(rig.produce(group, records).error, ErrorCode::None);
+        }
+        rig.advance(700_000);
+        assert_eq!(rig.list_offset(group, -2).offset.0, 0, "{codec:?}");
+        rig.advance(1_500_000);
+        assert_eq!(rig.list_offset(group, -2).offset.0, 4, "{codec:?}: the records have expired");
+    }
+}
+
+#[test]
+fn times_out_of_bounds_are_refused_record_by_record() {
+    let bounds = [("message.timestamp.before.max.ms", "60000"), ("message.timestamp.after.max.ms", "60000")];
+    for codec in CODECS {
+        let mut rig = Rig::new();
+        let group = rig.topic(TOPIC, 1, &bounds);
+        let old = [WALL_MS, WALL_MS - HOUR_MS];
+        let early = [WALL_MS, WALL_MS + HOUR_MS];
+        for (records, is_known) in [
+            (batch_of(codec, &old, WALL_MS), true),
+            (batch_of(codec, &old, -1), false),
+            (batch_of(codec, &early, WALL_MS + HOUR_MS), true),
+            (batch_of(codec, &early, WALL_MS), false),
+        ] {
+            let refused = match is_known {
+                true => {
+                    let call = rig.ask(known(group, records));
+                    rig.settle();
+                    outcome(rig.take(call))
+                }
+                false => rig.produce(group, records),
+            };
+            assert_eq!(refused.error, ErrorCode::InvalidTimestamp, "{codec:?}");
+            let indexes: Vec<i32> = refused.record_errors.iter().map(|error| error.0).collect();
+            assert_eq!(indexes, [1], "{codec:?}");
+        }
+        assert_eq!(rig.list_offset(group, -1).offset.0, 0, "no rejected batch is stored");
+    }
+}
+
+#[test]
+fn undecodable_batch_is_rejected() {
+    for codec in CODECS {
+        let mut rig = Rig::new();
+        let group = rig.topic(TOPIC, 1, &[]);
+        let mut records = batch_of(codec, &[WALL_MS, WALL_MS], -1);
+        let info = batch::peek(&records).expect("a header");
+        records[batch::HEADER_BYTES..].fill(0xa5);
+        // Give the corrupt batch a valid CRC.
+        batch::store_max_timestamp(&mut records, &BatchInfo { max_timestamp: WALL_MS, ..info });
+        assert_eq!(rig.produce(group, records).error, ErrorCode::InvalidRecord, "{codec:?}");
+        assert_eq!(rig.list_offset(group, -1).offset.0, 0);
+    }
+}
+
+#[test]
+fn validation_delays_later_batches_of_the_same_partition_only() {
+    let mut rig = Rig::new();
+    let (group, other) = (rig.topic(TOPIC, 1, &[]), rig.topic("other", 1, &[]));
+    rig.hold_jobs = true;
+    let first = rig
+        .ask(Request::Produce(slice(vec![(group, wrongly_headed(Compression::Lz4)[1].clone())], Acks::All)));
+    let second = rig.ask(known(group, records_of(&[b"plain"], WALL_MS)));
+    let elsewhere = rig.ask(known(other, batch_of(Compression::Lz4, &[WALL_MS, WALL_MS], WALL_MS)));
+    rig.settle();
+    assert!(rig.take(first).is_none() && rig.take(second).is_none());
+    assert_eq!(
+        outcome(rig.take(elsewhere)).error,
+        ErrorCode::None,
+        "a trusted header needs no helper thread"
+    );
+    assert!(rig.shard.context.memory.opening_bytes > 0, "queued batches count against the memory budget");
+    rig.hold_jobs = false;
+    rig.settle();
+    assert_eq!(outcome(rig.take(first)).base_offset.0, 0);
+    assert_eq!(outcome(rig.take(second)).base_offset.0, 2);
+    assert_eq!(rig.shard.context.memory.opening_bytes, 0);
+}
+
+#[test]
+fn batch_that_times_out_during_validation_is_never_written() {
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &[]);
+    rig.hold_jobs = true;
+    let [records, _] = wrongly_headed(Compression::Zstd);
+    let slice = ProduceSlice { timeout_ms: 100, ..slice(vec![(group, records)], Acks::All) };
+    let call = rig.ask(Request::Produce(slice));
+    rig.advance(150);
+    assert_eq!(outcome(rig.take(call)).error, ErrorCode::RequestTimedOut);
+    rig.hold_jobs = false;
+    rig.advance(150);
+    assert_eq!(rig.list_offset(group, -1).offset.0, 0);
+    assert_eq!(rig.shard.context.memory.opening_bytes, 0);
+}

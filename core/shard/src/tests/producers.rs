@@ -1,0 +1,165 @@
+//! Tests that the producer state is complete on every replica, regardless of how the replica got its log and
+//! of the size of the state.
+
+use bytes::Bytes;
+use chronik_core_coordinator::transaction::ProducerEpoch;
+use chronik_net_codec::ErrorCode;
+use chronik_raft::driver::Proposal;
+use chronik_wal::entry::{EntryKind, offset_payload};
+use chronik_wal::partition::ProducerSnapshot;
+use chronik_wal::producer_state::ProducerLimits;
+use chronik_wal::records::Marker;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::*;
+use crate::message::*;
+
+const PRODUCERS: i64 = 40;
+
+/// Returns two setups. In the first, the state of [`PRODUCERS`] producers is too large for the WAL. In the
+/// second, it fits.
+fn setups() -> [Setup; 2] {
+    let mut spilling = Setup::default();
+    spilling.limits.producer_state_bytes_max = 200;
+    [spilling, Setup::default()]
+}
+
+/// Produces the first batch of each producer, and returns the base offsets. On later calls the batches are
+/// retries.
+fn retried(mut produce: impl FnMut(bytes::BytesMut) -> ProduceOutcome) -> Vec<i64> {
+    (0..PRODUCERS).map(|id| produce(idempotent(id, 0, 0, 1)).base_offset.0).collect()
+}
+
+#[test]
+fn producers_of_deleted_records_survive_a_crash_at_any_time() {
+    for (setup, wait_ms) in setups().iter().flat_map(|setup| [0, 300, 1_000, 20_000].map(|ms| (setup, ms))) {
+        let mut rig = Rig::with(setup.clone());
+        let group = rig.topic(TOPIC, 1, &[]);
+        let first = retried(|batch| rig.produce(group, batch));
+        assert_eq!(rig.delete_records(group, PRODUCERS - 1), Ok(KafkaOffset(PRODUCERS - 1)));
+        for _ in 0..2 {
+            rig.advance(wait_ms);
+            rig = rig.crash();
+            assert_eq!(retried(|batch| rig.produce(group, batch)), first, "after {wait_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_large_state_moves_from_the_wal_to_a_snapshot_file() {
+    let [spilling, _] = setups();
+    let mut rig = Rig::with(spilling);
+    let group = rig.topic(TOPIC, 1, &[]);
+    retried(|batch| rig.produce(group, batch));
+    assert!(rig.delete_records(group, PRODUCERS).is_ok());
+    rig.advance(20_000);
+    assert!(rig.shard.driver().state(group).unwrap().snapshot_data.len() < 200);
+    assert_eq!(rig.files(TOPIC, 0, "snapshot").len(), 1);
+}
+
+/// The producers of a replica, with their sequence numbers.
+fn producers_on(cluster: &Cluster, node: i32, group: RaftGroupId) -> Vec<(i64, i32)> {
+    let views = cluster[node].shard.partitions()[&group].producers.views();
+    views.map(|view| (view.producer_id, view.last_sequence)).collect()
+}
+
+#[test]
+fn a_replica_that_restarts_at_any_step_of_its_catch_up_has_all_producers() {
+    for (setup, steps) in setups().iter().flat_map(|setup| [1, 3, 6, 10, 20, 60].map(|steps| (setup, steps)))
+    {
+        let mut cluster = Cluster::with(setup);
+        let group = cluster.topic(TOPIC, 1, &[]);
+        let leader = cluster.leader(group);
+        let behind = cluster.others(leader)[0];
+        cluster.kill(behind, true);
+        retried(|batch| cluster.produce(leader, group, batch, Acks::All));
+        for sequence in 1..30 {
+            let outcome = cluster.produce(leader, group, idempotent(0, 0, sequence, 1), Acks::All);
+            assert_eq!(outcome.error, ErrorCode::None);
+        }
+        let items = vec![DeleteItem { group, before: KafkaOffset(PRODUCERS) }];
+        cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+        cluster.advance(20_000);
+
+        cluster.restart(behind);
+        (0..steps).for_each(|_| _ = cluster.step());
+        cluster.kill(behind, true);
+        cluster.restart(behind);
+        cluster.wait_until("the restarted replica catches up", |cluster| {
+            cluster.high_watermark(behind, group) == PRODUCERS + 29
+        });
+        cluster.advance(3_000);
+        cluster.kill(behind, true);
+        cluster.restart(behind);
+        cluster.advance(3_000);
+        assert_eq!(
+            producers_on(&cluster, behind, group).len(),
+            PRODUCERS as usize,
+            "restarted after {steps} steps"
+        );
+        assert_eq!(producers_on(&cluster, behind, group), producers_on(&cluster, leader, group));
+    }
+}
+
+/// Compaction ends at a segment boundary, which may lie within a transaction.
+#[test]
+fn an_aborted_transaction_across_the_end_of_compaction_is_listed_whichever_snapshot_a_start_uses() {
+    const RECORDS: i64 = 8;
+    let mut rig = Rig::new();
+    let group = rig.topic(TOPIC, 1, &[]);
+    let producers = &mut rig.shard.context.partitions.get_mut(&group).unwrap().producers;
+    let number = producers.ask_admission(7, 0);
+    assert!(producers.grant_admission(7, number));
+    let encoded = |rig: &Rig| rig.shard.partitions()[&group].producers.encode_with_activity();
+    let mut states = vec![encoded(&rig)];
+    for sequence in 0..RECORDS as i32 {
+        let reply = rig.answer(in_transaction(group, 7, sequence));
+        assert!(matches!(reply, Reply::Produce(outcomes) if outcomes[0].error == ErrorCode::None));
+        states.push(encoded(&rig));
+    }
+    let marker = Marker { commits: false, coordinator_epoch: 0 };
+    let producer = ProducerEpoch { id: 7, epoch: 0 };
+    rig.answer(Request::Markers(vec![MarkerItem { group, producer, marker, version: 1 }]));
+    let last = encoded(&rig);
+    let compacted = Proposal { kind: EntryKind::CompactedTo, data: offset_payload(KafkaOffset(1)) };
+    rig.shard.context.driver.propose(group, compacted).unwrap();
+    rig.settle();
+    rig.checkpoint(group);
+
+    let (disk, end) = (rig.disk.clone(), KafkaOffset(RECORDS + 1));
+    let partition = rig.shard.context.partitions.get_mut(&group).unwrap();
+    // Try both a snapshot taken at the offset, and a later one that is cut back to it.
+    for (offset, bytes) in (0..).zip(&states).flat_map(|(offset, bytes)| [(offset, bytes), (offset, &last)]) {
+        let snapshot = Some(ProducerSnapshot { offset: KafkaOffset(offset), bytes: bytes.clone().into() });
+        let limits = ProducerLimits::default();
+        partition.recover_producers(&*disk, snapshot, &Bytes::new(), end, limits, WALL_MS).unwrap();
+        let listed = partition.producers.aborted(KafkaOffset(1), KafkaOffset(2));
+        assert_eq!((listed.len(), partition.producers.first_open()), (1, None), "from offset {offset}");
+    }
+}
+
+/// A producer snapshot omits the aborted transactions below the log start. It must not be written while a
+/// crash could still restore an older log start.
+#[test]
+fn no_snapshot_is_written_before_the_log_start_is_durable() {
+    let limits = crate::ShardLimits { write_behind_bytes: 1, producer_replay_bytes: 1, ..Default::default() };
+    let mut rig = Rig::with(Setup { limits, ..Setup::default() });
+    let group = rig.topic(TOPIC, 1, &[]);
+    rig.fill(group, 3, 100);
+    let snapshots = |rig: &Rig| rig.files(TOPIC, 0, ".snapshot").len();
+    let before = snapshots(&rig);
+    rig.hold_turns = true;
+    let items = vec![DeleteItem { group, before: chronik_wal::types::KafkaOffset(3) }];
+    rig.ask(Request::DeleteRecords { items, timeout_ms: 5_000 });
+    rig.settle();
+    rig.write_turn();
+    rig.settle();
+    // The entry has closed the segment; the state with the new log start is in the next WAL write.
+    rig.shard.storage.flush_soon(&mut rig.shard.context, group, chronik_wal::types::RaftIndex(1));
+    rig.settle();
+    assert_eq!((rig.files(TOPIC, 0, ".log").len(), snapshots(&rig)), (2, before));
+    rig.hold_turns = false;
+    rig.fill(group, 1, 100);
+    rig.checkpoint(group);
+    assert!(snapshots(&rig) > before);
+}

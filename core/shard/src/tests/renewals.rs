@@ -1,0 +1,112 @@
+//! Tests of heartbeats in stable consumer groups. These heartbeats ("renewals") are answered between shard
+//! steps.
+
+use std::sync::Arc;
+
+use chronik_core_coordinator::modern::Renewal;
+use chronik_core_coordinator::{GroupResponse, RequestKind};
+use chronik_net_codec::modern::{ConsumerHeartbeat, ModernRequest, ModernResponse};
+use chronik_wal::types::RaftGroupId;
+
+use super::groups::{cluster, request, rig, setup};
+use super::*;
+use crate::Event;
+use crate::message::{Reply, Request};
+
+/// A group is stable after two heartbeat intervals without a change.
+const REST_MS: u64 = 10_000;
+const SESSION_MS: u64 = 45_000;
+
+fn beat(group: &str, member_epoch: i32) -> ModernRequest {
+    let joins = member_epoch == 0;
+    ModernRequest::ConsumerGroupHeartbeat(ConsumerHeartbeat {
+        group_id: group.into(),
+        member_id: "a".into(),
+        member_epoch,
+        rebalance_timeout_ms: if joins { 1_000 } else { -1 },
+        topic_names: joins.then(|| vec![TOPIC.into()]),
+        owned: joins.then(Vec::new),
+        ..Default::default()
+    })
+}
+
+fn in_turn(partition: RaftGroupId, group: &str, epoch: i32) -> Request {
+    request(partition, 1, RequestKind::Modern(Arc::new(beat(group, epoch)), None))
+}
+
+fn epoch_in(reply: Reply) -> i32 {
+    let Reply::Group(response) = reply else { panic!("{reply:?}") };
+    match *response {
+        GroupResponse::Modern(ModernResponse::ConsumerGroupHeartbeat(answer)) if answer.fault.is_none() => {
+            answer.member_epoch
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns whether a heartbeat sent `after_ms` after the shard's last step is answered without a step.
+fn is_renewed(rig: &mut Rig, partition: RaftGroupId, epoch: i32, after_ms: u64) -> bool {
+    let beat = beat("g", epoch);
+    let renewal = Renewal::of(&beat, "client", "/127.0.0.1").unwrap();
+    rig.shard.renew(partition, &renewal, rig.now.mono_ms + after_ms).is_some()
+}
+
+fn at_rest() -> (Rig, RaftGroupId, i32) {
+    let (mut rig, partition) = rig(setup());
+    let epoch = epoch_in(rig.answer(in_turn(partition, "g", 0)));
+    rig.advance(REST_MS);
+    rig.answer(in_turn(partition, "g", epoch));
+    assert!(is_renewed(&mut rig, partition, epoch, 0));
+    (rig, partition, epoch)
+}
+
+#[test]
+fn a_session_lasts_by_renewals_alone_and_ends_without_them() {
+    let (mut rig, partition, epoch) = at_rest();
+    for (silent_ms, is_member) in
+        [(SESSION_MS - 1_000, true), (SESSION_MS - 1_000, true), (SESSION_MS + 1_000, false)]
+    {
+        rig.advance(silent_ms);
+        assert_eq!(is_renewed(&mut rig, partition, epoch, 0), is_member);
+    }
+}
+
+#[test]
+fn pending_append_new_metadata_and_shutdown_each_require_a_step() {
+    let changes: [fn(&mut Rig, RaftGroupId); 3] = [
+        |rig, partition| {
+            rig.hold_turns = true;
+            rig.ask(in_turn(partition, "other", 0));
+        },
+        |rig, _| _ = rig.topic("another", 1, &[]),
+        |rig, _| rig.handle(Event::Stop),
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let (mut rig, partition, epoch) = at_rest();
+        change(&mut rig, partition);
+        rig.settle();
+        assert!(!is_renewed(&mut rig, partition, epoch, 0), "{number}");
+    }
+}
+
+#[test]
+fn only_a_leader_with_recent_quorum_contact_renews() {
+    let (mut cluster, partition) = cluster();
+    let leader = cluster.leader(partition);
+    let epoch = epoch_in(cluster.answer(leader, in_turn(partition, "g", 0)));
+    cluster.advance(REST_MS);
+    assert_eq!(epoch_in(cluster.answer(leader, in_turn(partition, "g", epoch))), epoch);
+    for node in cluster.names() {
+        assert_eq!(is_renewed(&mut cluster[node], partition, epoch, 0), node == leader);
+    }
+    assert!(
+        !is_renewed(&mut cluster[leader], partition, epoch, 310),
+        "a suspended leader has no recent quorum contact"
+    );
+    cluster.isolate(leader);
+    cluster.advance(310);
+    assert!(
+        !is_renewed(&mut cluster[leader], partition, epoch, 0),
+        "an isolated leader has no recent quorum contact"
+    );
+}

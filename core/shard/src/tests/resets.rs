@@ -1,0 +1,137 @@
+//! Tests of resetting a log's files after a new metadata image or a Raft snapshot.
+
+use bytes::BytesMut;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex};
+
+use super::*;
+use crate::message::*;
+
+fn value(bytes: usize) -> BytesMut {
+    records_of(&[&vec![7; bytes]], WALL_MS)
+}
+
+/// Makes every member replace the metadata log so far with an image.
+fn ask_for_image(cluster: &mut Cluster) {
+    let leader = cluster.leader(RaftGroupId::METADATA);
+    let shard = &mut cluster[leader].shard;
+    let end = shard.context.driver.log_end_offset(RaftGroupId::METADATA).expect("a log");
+    shard.context.propose_trim(RaftGroupId::METADATA, end);
+}
+
+/// Returns where the Raft group's log starts on a node, even if that start is not durable yet.
+fn log_start(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
+    cluster[node].shard.context.driver.log_start(group).expect("the Raft group exists").index
+}
+
+fn written(cluster: &Cluster, node: i32, group: RaftGroupId) -> RaftIndex {
+    cluster[node].shard.context.partitions[&group].files.written().index
+}
+
+/// A follower is still deleting its files for one image when the next one arrives. No entry may be written to
+/// files and evicted from memory until the deletion for the second image is done too.
+#[test]
+fn metadata_image_arrives_during_the_deletion_for_the_previous_one() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.leader(RaftGroupId::METADATA);
+    let follower = cluster.others(leader)[0];
+    cluster.topic("one", 1, &[]);
+    cluster[follower].hold_jobs = true;
+    ask_for_image(&mut cluster);
+    cluster.settle();
+    let first = log_start(&cluster, follower, RaftGroupId::METADATA);
+    cluster.topic("two", 1, &[]);
+    ask_for_image(&mut cluster);
+    // Keep the WAL write with the second image in flight while the files are deleted for the first.
+    cluster[follower].hold_turns = true;
+    loop {
+        cluster.step();
+        if log_start(&cluster, follower, RaftGroupId::METADATA) > first {
+            break;
+        }
+        assert!(cluster[follower].write_turn() | cluster.step(), "the follower applies the second image");
+    }
+    cluster[follower].hold_jobs = false;
+    cluster.settle();
+    cluster.advance(1_000);
+    assert_eq!(
+        written(&cluster, follower, RaftGroupId::METADATA),
+        first,
+        "nothing is written that the next reset would delete"
+    );
+    cluster[follower].hold_turns = false;
+    cluster[follower].write_turn();
+    cluster.topic("three", 1, &[]);
+    cluster.advance(2_000);
+    let second = log_start(&cluster, follower, RaftGroupId::METADATA);
+    assert!(second > first);
+    let shard = &cluster[follower].shard;
+    let partition = &shard.context.partitions[&RaftGroupId::METADATA];
+    assert_eq!(partition.files.start().index, second);
+    assert_eq!(partition.files.written().index, partition.applied, "writing has resumed");
+    cluster.kill(follower, true);
+    cluster.restart(follower);
+    let snapshot = &cluster[follower].shard.context.snapshot;
+    assert!(
+        ["one", "two", "three"].iter().all(|name| snapshot.topic(name).is_some()),
+        "all topics survive the restart"
+    );
+}
+
+/// Sets up a follower with several segments on disk, and makes it receive a Raft snapshot whose start is far
+/// beyond those segments.
+fn snapshot_over_old_segments(cluster: &mut Cluster) -> (RaftGroupId, i32, i32) {
+    let group = cluster.topic(TOPIC, 1, &[("segment.bytes", "1048576")]);
+    let leader = cluster.leader(group);
+    let follower = cluster.others(leader)[0];
+    let fill = |cluster: &mut Cluster| {
+        for _ in 0..30 {
+            let outcome = cluster.produce(leader, group, value(100_000), Acks::All);
+            assert_eq!(outcome.error, ErrorCode::None);
+        }
+        cluster.advance(2_000);
+    };
+    fill(cluster);
+    assert_eq!(cluster[follower].files(TOPIC, 0, ".log").len(), 3);
+    cluster.isolate(follower);
+    fill(cluster);
+    delete_before(cluster, leader, group, 55);
+    assert!(log_start(cluster, leader, group) > written(cluster, follower, group));
+    cluster[follower].hold_jobs = true;
+    cluster.heal();
+    cluster.wait_until("the snapshot is installed", |cluster| {
+        log_start(cluster, follower, group) > written(cluster, follower, group)
+    });
+    (group, leader, follower)
+}
+
+fn delete_before(cluster: &mut Cluster, leader: i32, group: RaftGroupId, before: i64) {
+    let items = vec![DeleteItem { group, before: KafkaOffset(before) }];
+    let deleted = cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+    assert!(matches!(deleted, Reply::Deleted(outcomes) if outcomes[0] == Ok(KafkaOffset(before))));
+    cluster.advance(1_000);
+}
+
+/// The segments that are about to be deleted must not affect the log start of the reset log.
+#[test]
+fn the_log_start_moves_while_the_files_are_dropped_for_a_snapshot() {
+    let mut cluster = Cluster::new();
+    let (group, leader, follower) = snapshot_over_old_segments(&mut cluster);
+    for _ in 0..3 {
+        cluster.produce(leader, group, value(10), Acks::All);
+    }
+    delete_before(&mut cluster, leader, group, 61);
+    cluster.wait_until("the follower has applied the new log start", |cluster| {
+        cluster[follower].shard.context.partitions[&group].log_start == KafkaOffset(61)
+    });
+    cluster[follower].hold_jobs = false;
+    cluster.advance(2_000);
+    let partition = &cluster[follower].shard.context.partitions[&group];
+    assert_eq!(partition.files.written().index, partition.applied, "writing has resumed");
+    assert_eq!(cluster[follower].files(TOPIC, 0, ".log").len(), 1, "the old segments are deleted");
+    cluster.kill(follower, true);
+    cluster.restart(follower);
+    cluster.advance(1_000);
+    assert_eq!(cluster[follower].shard.context.partitions[&group].log_start, KafkaOffset(61));
+    assert_eq!(cluster.read_all(group, 61), [61, 62]);
+}

@@ -1,0 +1,543 @@
+//! A test node ("rig") with one shard. It does the pump's work without an event loop. Several rigs form a
+//! [`super::Cluster`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use chronik_core_config::layers::ConfigMap;
+use chronik_core_metadata::command::{Command, MetadataReplica, Replica};
+use chronik_core_metadata::image;
+use chronik_core_metadata::recency::Recency;
+use chronik_core_metadata::snapshot::SnapshotBuilder;
+use chronik_core_metadata::state::{Broker, MetadataState, Topic};
+use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
+use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use chronik_net_codec::{ErrorCode, StrBytes};
+use chronik_raft::driver::NewGroup;
+use chronik_wal::disk::sim::Survival;
+use chronik_wal::disk::{Disk, SimDisk};
+use chronik_wal::frame::WalIdentity;
+use chronik_wal::partition::FileCache;
+use chronik_wal::shard_wal::{TurnWrite, WalConfig, write_turn_blocking};
+use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use uuid::Uuid;
+
+use super::{creation, fetch_of, offsets_in, records_of, slice};
+use crate::controller::{ControllerHost, ControllerReply, ControllerRequest};
+use crate::message::*;
+use crate::metrics::ShardMetrics;
+use crate::open::{MetadataLog, MetadataPart, ShardSeed, recover_wal};
+use crate::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
+
+/// Unix time at which the tests begin.
+pub(crate) const WALL_MS: i64 = 1_700_000_000_000;
+/// The topic that most tests use.
+pub(crate) const TOPIC: &str = "orders";
+
+/// Maximum number of times that [`Rig::answer`] advances time by 5 ms.
+const ANSWER_TRIES: usize = 20;
+
+/// The configuration of a rig.
+#[derive(Clone)]
+pub(crate) struct Setup {
+    pub(crate) node: NodeId,
+    /// The initial voters of the metadata quorum; empty for a single node.
+    pub(crate) cluster: Vec<NodeId>,
+    /// Whether the nodes start empty and must form the cluster themselves.
+    pub(crate) fresh: bool,
+    /// Number of times that the node's disk has been replaced.
+    pub(crate) disks: u64,
+    pub(crate) racks: BTreeMap<NodeId, String>,
+    pub(crate) limits: ShardLimits,
+    pub(crate) configs: ConfigMap,
+    /// Whether authorization is enabled.
+    pub(crate) judges: bool,
+    pub(crate) wal_max_bytes: u64,
+    pub(crate) segments_kept: usize,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        let limits = ShardLimits { write_behind_age_ms: 500, ..ShardLimits::default() };
+        Self {
+            node: NodeId(1),
+            cluster: Vec::new(),
+            fresh: false,
+            disks: 0,
+            racks: BTreeMap::new(),
+            limits,
+            configs: ConfigMap::new(),
+            judges: false,
+            wal_max_bytes: 8 << 20,
+            segments_kept: 4,
+        }
+    }
+}
+
+/// A shard, its disk and its clock.
+pub(crate) struct Rig {
+    pub(crate) shard: Shard,
+    pub(crate) disk: Arc<SimDisk>,
+    pub(crate) now: Now,
+    pub(crate) replies: VecDeque<(Call, Reply)>,
+    /// While set, WAL writes stay in [`Rig::turn`].
+    pub(crate) hold_turns: bool,
+    pub(crate) turn: Option<TurnWrite>,
+    /// While set, jobs stay in [`Rig::jobs`].
+    pub(crate) hold_jobs: bool,
+    pub(crate) jobs: VecDeque<(JobId, Job)>,
+    /// Messages for other nodes, until [`super::Cluster`] takes them.
+    pub(crate) peer: Vec<PeerOut>,
+    pub(crate) fatal: Option<String>,
+    pub(crate) setup: Setup,
+    starts: u64,
+    next_call: u64,
+}
+
+impl Rig {
+    pub(crate) fn new() -> Self {
+        Self::with(Setup::default())
+    }
+
+    pub(crate) fn with(setup: Setup) -> Self {
+        let now = Now { mono_ms: 1_000_000, wall_ms: WALL_MS };
+        Self::start(Arc::new(SimDisk::new(7)), setup, now, 1)
+    }
+
+    /// Starts a node on an existing disk.
+    pub(crate) fn on(disk: Arc<SimDisk>, setup: Setup, now: Now) -> Self {
+        Self::start(disk, setup, now, 1_000)
+    }
+
+    pub(super) fn start(disk: Arc<SimDisk>, setup: Setup, now: Now, starts: u64) -> Self {
+        let shard = open(&*disk, &setup, now, starts);
+        let mut rig = Self {
+            shard,
+            disk,
+            now,
+            replies: VecDeque::new(),
+            hold_turns: false,
+            turn: None,
+            hold_jobs: false,
+            jobs: VecDeque::new(),
+            peer: Vec::new(),
+            fatal: None,
+            setup,
+            starts,
+            next_call: starts << 32,
+        };
+        rig.settle();
+        rig
+    }
+
+    /// Cuts the power and restarts the node with the data that was synced.
+    pub(crate) fn crash(self) -> Self {
+        let now = self.now;
+        self.crash_at(now, Survival::SyncedOnly)
+    }
+
+    /// Like [`Rig::crash`], but restarts at time `now`.
+    pub(crate) fn crash_at(self, now: Now, survival: Survival) -> Self {
+        let disk = Arc::new(self.disk.crash(survival));
+        Self::start(disk, self.setup, now, self.starts + 1)
+    }
+
+    /// Stops the node cleanly and starts it again.
+    pub(crate) fn restart(mut self) -> Self {
+        self.stop();
+        self.crash()
+    }
+
+    pub(crate) fn stop(&mut self) {
+        self.handle(Event::Stop);
+        self.settle();
+        assert!(self.shard.has_stopped(), "the clean shutdown completes");
+    }
+
+    pub(crate) fn handle(&mut self, event: Event) {
+        self.shard.handle(event, self.now);
+    }
+
+    /// Sends a request. The reply comes in a later step.
+    pub(crate) fn ask(&mut self, request: Request) -> Call {
+        self.next_call += 1;
+        let call = Call { origin: ShardId(0), id: self.next_call };
+        self.handle(Event::Request { call, request });
+        call
+    }
+
+    /// Sends a request and runs until it is answered, advancing time a little if needed.
+    pub(crate) fn answer(&mut self, request: Request) -> Reply {
+        let call = self.ask(request);
+        self.settle();
+        for _ in 0..ANSWER_TRIES {
+            if let Some(reply) = self.take(call) {
+                return reply;
+            }
+            // Stalled batches proceed when WAL segments are freed, a few milliseconds later.
+            self.advance(5);
+        }
+        panic!("the request was not answered in time")
+    }
+
+    pub(crate) fn take(&mut self, call: Call) -> Option<Reply> {
+        let place = self.replies.iter().position(|(asked, _)| *asked == call)?;
+        self.replies.remove(place).map(|(_, reply)| reply)
+    }
+
+    /// Runs one shard step and executes its outputs. Returns true if there is more work at the current time.
+    pub(crate) fn step(&mut self) -> bool {
+        let more = self.shard.turn(self.now);
+        let outputs = self.shard.take_outputs();
+        let Outputs { replies, messages, peer, turn, jobs, publish, fatal, outdated } = outputs;
+        assert_eq!(outdated, None);
+        assert!(peer.is_empty() || !self.setup.cluster.is_empty(), "a single node sends no peer messages");
+        self.peer.extend(peer);
+        if let Some(why) = fatal {
+            self.fatal.get_or_insert(why);
+        }
+        self.replies.extend(replies);
+        let mut worked = more || publish.is_some();
+        if let Some((snapshot, changes)) = publish {
+            self.handle(Event::Metadata(snapshot, changes));
+        }
+        for (to, event) in messages {
+            assert_eq!(to, ShardId(0), "there is one shard only");
+            worked = true;
+            self.handle(event);
+        }
+        if let Some(turn) = turn {
+            assert!(self.turn.is_none(), "at most one WAL write is in flight");
+            self.turn = Some(turn);
+        }
+        self.jobs.extend(jobs);
+        if !self.hold_turns {
+            worked |= self.write_turn();
+        }
+        if !self.hold_jobs {
+            worked |= self.run_jobs();
+        }
+        worked
+    }
+
+    /// Prepares a full-size WAL segment, as the WAL would under load. For tests that hold back all jobs
+    /// afterwards.
+    pub(crate) fn prepare_wal(&mut self) {
+        self.shard.context.wal.hurry();
+        self.settle();
+    }
+
+    /// Makes the WAL write in flight durable.
+    pub(crate) fn write_turn(&mut self) -> bool {
+        let Some(turn) = self.turn.take() else { return false };
+        write_turn_blocking(&*self.disk, &turn).expect("the WAL is written");
+        self.handle(Event::TurnDurable(turn.turn));
+        true
+    }
+
+    pub(crate) fn run_jobs(&mut self) -> bool {
+        let jobs = std::mem::take(&mut self.jobs);
+        let any = !jobs.is_empty();
+        for (id, job) in jobs {
+            let done = job.run(&*self.disk);
+            self.handle(Event::JobDone(id, done));
+        }
+        any
+    }
+
+    /// Runs until there is no work left at the current time. Like the pump, runs no further step once the
+    /// shard reports that it is idle.
+    pub(crate) fn settle(&mut self) {
+        for _ in 0..100_000 {
+            if !self.step() {
+                return;
+            }
+        }
+        panic!("the shard never becomes idle");
+    }
+
+    /// Runs until the entry just proposed is applied and its effects wait for the next WAL write.
+    pub(crate) fn settle_once(&mut self) {
+        self.step();
+        self.step();
+    }
+
+    /// Syncs all files of a partition and writes a checkpoint.
+    pub(crate) fn checkpoint(&mut self, group: RaftGroupId) {
+        let applied = self.shard.context.partitions[&group].applied;
+        self.shard.storage.flush_soon(&mut self.shard.context, group, applied);
+        self.settle();
+        assert_eq!(self.shard.context.partitions[&group].files.synced().index, applied);
+        self.shard.storage.checkpoint(&mut self.shard.context);
+        self.settle();
+    }
+
+    /// Lets time pass, from one deadline to the next.
+    pub(crate) fn advance(&mut self, ms: u64) {
+        let end = self.now.mono_ms + ms;
+        self.settle();
+        while self.now.mono_ms < end {
+            let due = self.shard.next_deadline_ms().unwrap_or(end);
+            let next = due.clamp(self.now.mono_ms + 1, end);
+            self.now.wall_ms += (next - self.now.mono_ms) as i64;
+            self.now.mono_ms = next;
+            self.settle();
+        }
+    }
+
+    // --- topics
+
+    pub(crate) fn admin(&mut self, request: ControllerRequest) -> ControllerReply {
+        match self.answer(Request::Controller { request: Box::new(request), timeout_ms: 10_000 }) {
+            Reply::Controller(reply) => *reply,
+            other => panic!("expected a controller reply, got {other:?}"),
+        }
+    }
+
+    /// Creates a topic, and waits until its partitions have leaders.
+    pub(crate) fn topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> RaftGroupId {
+        let Reply::Controller(reply) = self.answer(creation(name, partitions, configs)) else {
+            panic!("expected a controller reply")
+        };
+        let ControllerReply::CreateTopics(made) = *reply else { panic!("expected a reply to CreateTopics") };
+        assert_eq!(made.topics[0].error_code, 0, "{made:?}");
+        self.group(name, 0)
+    }
+
+    pub(crate) fn group(&self, topic: &str, partition: usize) -> RaftGroupId {
+        self.shard.context.snapshot.topic(topic).expect("the topic is there").partitions[partition].group
+    }
+
+    /// Changes a config of the topic [`TOPIC`].
+    pub(crate) fn set_config(&mut self, name: &'static str, value: &'static str) {
+        let config = AlterableConfig::default()
+            .with_name(StrBytes::from_static_str(name))
+            .with_value(Some(StrBytes::from_static_str(value)));
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(2)
+            .with_resource_name(StrBytes::from_static_str(TOPIC))
+            .with_configs(vec![config]);
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        match self.admin(ControllerRequest::IncrementalAlterConfigs(request)) {
+            ControllerReply::IncrementalAlterConfigs(response) => {
+                assert_eq!(response.responses[0].error_code, 0);
+            }
+            other => panic!("expected a reply to IncrementalAlterConfigs, got {other:?}"),
+        }
+    }
+
+    /// Returns the topic from the controller's metadata state.
+    pub(crate) fn state_topic(&self, name: &str) -> Arc<Topic> {
+        let host = self.shard.controller.as_ref().expect("shard 0 has the controller");
+        host.state().topics().get(name).expect("the topic is there").clone()
+    }
+
+    // --- records
+
+    pub(crate) fn produce(&mut self, group: RaftGroupId, records: BytesMut) -> ProduceOutcome {
+        self.produce_with(group, records, Acks::All)
+    }
+
+    pub(crate) fn produce_with(
+        &mut self,
+        group: RaftGroupId,
+        records: BytesMut,
+        acks: Acks,
+    ) -> ProduceOutcome {
+        match self.answer(Request::Produce(slice(vec![(group, records)], acks))) {
+            Reply::Produce(mut outcomes) => outcomes.remove(0),
+            other => panic!("expected a reply to Produce, got {other:?}"),
+        }
+    }
+
+    /// Produces batches of one record of `bytes` each.
+    pub(crate) fn fill(&mut self, group: RaftGroupId, count: usize, bytes: usize) {
+        for number in 0..count {
+            let outcome = self.produce(group, records_of(&[&vec![number as u8; bytes]], self.now.wall_ms));
+            assert_eq!(outcome.error, ErrorCode::None, "batch {number}: {outcome:?}");
+        }
+    }
+
+    pub(crate) fn fetch(&mut self, group: RaftGroupId, offset: i64) -> FetchOutcome {
+        let mut outcomes = self.fetch_slice(fetch_of(&[(group, offset)], 0));
+        outcomes.remove(0)
+    }
+
+    pub(crate) fn fetch_slice(&mut self, slice: FetchSlice) -> Vec<FetchOutcome> {
+        match self.answer(Request::Fetch(slice)) {
+            Reply::Fetch(outcomes) => outcomes,
+            other => panic!("expected a reply to Fetch, got {other:?}"),
+        }
+    }
+
+    /// The offsets of all records from `from` to the high watermark, read piece by piece.
+    pub(crate) fn read_all(&mut self, group: RaftGroupId, from: i64) -> Vec<i64> {
+        let mut all = Vec::new();
+        let mut next = from;
+        loop {
+            let outcome = self.fetch(group, next);
+            assert_eq!(outcome.error, ErrorCode::None);
+            if KafkaOffset(next) >= outcome.high_watermark {
+                return all;
+            }
+            let found = offsets_in(&outcome.records);
+            let found: Vec<i64> = found.into_iter().filter(|offset| *offset >= next).collect();
+            next = found.last().expect("a fetch below the high watermark returns records") + 1;
+            all.extend(found);
+        }
+    }
+
+    pub(crate) fn list_offset(&mut self, group: RaftGroupId, timestamp: i64) -> OffsetAnswer {
+        let query = OffsetQuery {
+            group,
+            timestamp,
+            current_epoch: LeaderEpoch::UNKNOWN,
+            isolation: Isolation::ReadUncommitted,
+        };
+        match self.answer(Request::ListOffsets(vec![query])) {
+            Reply::Offsets(answers) => answers[0],
+            other => panic!("expected a reply to ListOffsets, got {other:?}"),
+        }
+    }
+
+    pub(crate) fn delete_records(
+        &mut self,
+        group: RaftGroupId,
+        before: i64,
+    ) -> Result<KafkaOffset, ErrorCode> {
+        let items = vec![DeleteItem { group, before: KafkaOffset(before) }];
+        match self.answer(Request::DeleteRecords { items, timeout_ms: 5_000 }) {
+            Reply::Deleted(outcomes) => outcomes[0],
+            other => panic!("expected a reply to DeleteRecords, got {other:?}"),
+        }
+    }
+
+    /// Returns the names of the partition's files on disk that end with `ending`.
+    pub(crate) fn files(&self, topic: &str, partition: i32, ending: &str) -> Vec<String> {
+        let dir = data_dir().join("data").join(format!("{topic}-{partition}"));
+        let listed = self.disk.list_dir(&dir).unwrap_or_default();
+        let mut names: Vec<String> = listed.into_iter().map(|entry| entry.name).collect();
+        names.retain(|name| name.ends_with(ending));
+        names.sort();
+        names
+    }
+}
+
+fn data_dir() -> PathBuf {
+    PathBuf::from("/chronik")
+}
+
+fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
+    let node = setup.node;
+    let identity = WalIdentity { node, directory: directory(setup, node).into_bytes(), shard: ShardId(0) };
+    let mut wal = WalConfig::new(&data_dir(), identity);
+    wal.segment_bytes = 1 << 20;
+    wal.first_segment_bytes = 256 << 10;
+    wal.cache_bytes = 256 << 10;
+    wal.reserve_bytes = 128 << 10;
+    wal.turn_bytes_max = 256 << 10;
+    wal.wal_max_bytes = setup.wal_max_bytes;
+    wal.segments_kept = setup.segments_kept;
+    let seed = ShardSeed {
+        node,
+        shard: ShardId(0),
+        shard_count: 1,
+        limits: setup.limits.clone(),
+        data_dir: data_dir(),
+        wal,
+        files: Arc::new(FileCache::new(64)),
+        budgets: Arc::default(),
+        seed: starts,
+        wall_ms: now.wall_ms,
+        metrics: Arc::new(ShardMetrics::default()),
+    };
+    let mut recovered = recover_wal(disk, &seed).expect("the WAL is read");
+    let mut log = MetadataLog::open(disk, &seed, &mut recovered).expect("the metadata log is read");
+    let begins = log.is_missing() && !setup.cluster.is_empty() && !setup.fresh;
+    if begins {
+        log.state = formed(setup);
+    }
+    let mut builder = SnapshotBuilder::new(node, 1, setup.configs.clone());
+    builder.reset(&log.state);
+    let snapshot = Arc::new(builder.current().clone());
+    let own = Broker { incarnation: Uuid::from_u128(u128::from(starts)), ..broker(setup, node) };
+    let image = image::encode(&log.state);
+    let mut host =
+        ControllerHost::new(log.state.clone(), log.applied, builder, own, SmallRng::seed_from_u64(starts));
+    host.keep(Arc::new(Recency::new(setup.judges)));
+    let part = MetadataPart { log, host };
+    let mut shard = Shard::open(disk, &seed, recovered, snapshot, Some(part)).expect("the shard starts");
+    if setup.cluster.is_empty() || setup.fresh {
+        shard.begin_cluster(&setup.cluster).expect("the metadata Raft group is created");
+        return shard;
+    }
+    let members = members(setup);
+    let own = members.iter().find(|member| member.node == node).expect("a node of the cluster").peer;
+    if !shard.context.driver.contains(RaftGroupId::METADATA) {
+        let voters = members.iter().map(|member| member.peer).collect();
+        let group = NewGroup {
+            group: RaftGroupId::METADATA,
+            peer: own,
+            voters,
+            configuration_index: RaftIndex(0),
+            snapshot_data: image.into(),
+        };
+        shard
+            .context
+            .driver
+            .create_group(group, &mut shard.context.wal)
+            .expect("the metadata Raft group is created");
+    }
+    shard
+        .context
+        .partitions
+        .get_mut(&RaftGroupId::METADATA)
+        .expect("the metadata Raft group has a partition")
+        .members = members;
+    shard
+}
+
+/// Returns the replicas of the metadata Raft group.
+fn members(setup: &Setup) -> Vec<Replica> {
+    (1..).zip(&setup.cluster).map(|(peer, node)| Replica { node: *node, peer: PeerId(peer) }).collect()
+}
+
+fn directory(setup: &Setup, node: NodeId) -> Uuid {
+    let disks = if node == setup.node { setup.disks } else { 0 };
+    Uuid::from_u64_pair(disks, node.0 as u64)
+}
+
+fn broker(setup: &Setup, node: NodeId) -> Broker {
+    Broker {
+        directory: directory(setup, node),
+        incarnation: Uuid::from_u128(1),
+        rack: setup.racks.get(&node).cloned(),
+        listeners: BTreeMap::new(),
+        raft: None,
+    }
+}
+
+/// Returns the initial metadata of a cluster in which all nodes are registered.
+fn formed(setup: &Setup) -> MetadataState {
+    let member = |member: &Replica| {
+        let Replica { node, peer } = *member;
+        MetadataReplica { node, peer, directory: directory(setup, node) }
+    };
+    let replicas = members(setup).iter().map(member).collect();
+    let mut commands = vec![
+        Command::MintClusterId { cluster_id: "cluster-of-the-tests".to_owned() },
+        Command::PlaceMetadataReplicas { replicas },
+    ];
+    for node in &setup.cluster {
+        let Broker { directory, incarnation, rack, listeners, raft } = broker(setup, *node);
+        let node = *node;
+        commands.push(Command::RegisterBroker { node, directory, incarnation, rack, listeners, raft });
+    }
+    let mut state = MetadataState::default();
+    assert!(state.apply_batch(&commands).iter().all(Result::is_ok));
+    state
+}

@@ -1,0 +1,230 @@
+//! Tests of share groups in which the partition leader and the share coordinator are on different nodes, and
+//! one of the two fails at the worst moment.
+
+use chronik_core_coordinator::share::window::Holder;
+use chronik_core_coordinator::share::{Operation, ShareKey, ShareMessage};
+use chronik_core_metadata::names::SHARE_STATE;
+use chronik_net_codec::modern::{Acknowledgement, Delivery};
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::groups::move_leader;
+use super::*;
+use crate::Event;
+use crate::controller::ControllerRequest;
+use crate::message::*;
+use crate::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+
+const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
+const LOCK_MS: u64 = 30_000;
+
+/// First offset, last offset, and either the acknowledgement type or the delivery count.
+type Range<T> = (i64, i64, T);
+
+/// A cluster with ten records that the member `one` has acquired. The delivery limit is three.
+struct Queue {
+    cluster: Cluster,
+    partition: RaftGroupId,
+    coordinator: i32,
+}
+
+impl Queue {
+    fn new(replicas: i16) -> Self {
+        let mut setup = Setup::default();
+        setup.configs.insert("share.coordinator.state.topic.num.partitions".into(), "1".into());
+        setup.configs.insert("group.share.delivery.count.limit".into(), "3".into());
+        setup.configs.insert("auto.leader.rebalance.enable".into(), "false".into());
+        let mut cluster = Cluster::with(&setup);
+        let partition = cluster.topic_of(TOPIC, 1, replicas, &[]);
+        cluster.admin(ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]));
+        cluster.advance(1_000);
+        let (leader, states) = (cluster.leader(partition), cluster[1].group(SHARE_STATE, 0));
+        let coordinator = leader % 3 + 1;
+        move_leader(&mut cluster, states, coordinator);
+        cluster.advance(1_000);
+        let topic_id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
+        let key = ShareKey { group: "g".into(), topic_id, partition: 0 };
+        let message = ShareMessage { operation: Operation::Ensure, key, ..ShareMessage::default() };
+        let message = PeerMessage::Share { group: states, message };
+        cluster[coordinator].handle(Event::Peer { from: NodeId(leader), message });
+        cluster.produce(leader, partition, records_of(&[&b"job"[..]; 10], WALL_MS), Acks::All);
+        let mut queue = Self { cluster, partition, coordinator };
+        assert_eq!(queue.take("one"), [(0, 9, 1)]);
+        queue
+    }
+
+    /// Sends these acknowledgements, or a fetch if there are none.
+    fn ask(&mut self, member: &str, said: &[Range<i8>]) -> (i32, Call) {
+        let batch = |&(first_offset, last_offset, kind)| Acknowledgement {
+            first_offset,
+            last_offset,
+            types: vec![kind],
+        };
+        let (acknowledged, is_fetched) = (said.iter().map(batch).collect(), said.is_empty());
+        let slice = ShareSlice {
+            group: "g".into(),
+            holder: Holder { member: member.into(), session: 1 },
+            items: vec![ShareItem { partition: self.partition, acknowledged, is_fetched, is_new: false }],
+            wish: is_fetched.then(|| Wish {
+                min_bytes: 1,
+                max_wait_ms: 500,
+                only_waits: false,
+                is_exact: true,
+                range_records: 100,
+                budget: Budget::new(100, 1 << 20),
+            }),
+        };
+        let leader = self.cluster.leader(self.partition);
+        let call = self.cluster[leader].ask(Request::Share(Box::new(ShareRequest::Serve(slice))));
+        self.cluster.settle();
+        (leader, call)
+    }
+
+    fn is_waiting(&self, (node, call): (i32, Call)) -> bool {
+        self.cluster[node].replies.iter().all(|(answered, _)| *answered != call)
+    }
+
+    fn outcome(&mut self, (node, call): (i32, Call)) -> Delivery {
+        match self.cluster.answer_to(node, call) {
+            Reply::Share(mut rows) => rows.remove(0),
+            other => panic!("expected a reply to a share fetch, got {other:?}"),
+        }
+    }
+
+    fn say(&mut self, member: &str, said: &[Range<i8>]) -> i16 {
+        let call = self.ask(member, said);
+        self.outcome(call).acknowledge_fault.code
+    }
+
+    fn take(&mut self, member: &str) -> Vec<Range<i16>> {
+        let call = self.ask(member, &[]);
+        acquired(&self.outcome(call))
+    }
+
+    /// Drops the writes to the share coordinator or, if `of_answers` is set, their responses.
+    fn lose_writes(&mut self, of_answers: bool) {
+        self.cluster.lose = Some(Box::new(
+            move |_, _, sent| matches!(sent, PeerMessage::Share { message, .. } if message.is_answer == of_answers),
+        ));
+    }
+
+    /// Replaces the partition leader. The new leader has only the state stored at the coordinator.
+    fn replace_leader(&mut self) {
+        let leader = self.cluster.leader(self.partition);
+        self.cluster.kill(leader, true);
+        self.cluster.advance(2_000);
+    }
+}
+
+fn acquired(delivery: &Delivery) -> Vec<Range<i16>> {
+    delivery
+        .acquired
+        .iter()
+        .map(|range| (range.first_offset, range.last_offset, range.delivery_count))
+        .collect()
+}
+
+#[test]
+fn write_survives_a_coordinator_failure_whether_or_not_it_was_committed() {
+    for was_committed in [false, true] {
+        let mut queue = Queue::new(3);
+        queue.lose_writes(was_committed);
+        let call = queue.ask("one", &[(2, 5, ACCEPT), (6, 7, RELEASE)]);
+        assert!(queue.is_waiting(call));
+        queue.cluster.kill(queue.coordinator, true);
+        queue.cluster.lose = None;
+        assert_eq!(queue.outcome(call).acknowledge_fault.code, 0);
+        queue.cluster.restart(queue.coordinator);
+        queue.cluster.advance(2_000);
+        queue.replace_leader();
+        assert_eq!(queue.take("other"), [(0, 1, 2), (6, 9, 2)], "committed: {was_committed}");
+    }
+}
+
+#[test]
+fn record_acquired_during_its_release_gets_a_lock_that_expires() {
+    let mut queue = Queue::new(3);
+    queue.lose_writes(false);
+    let calls = [queue.ask("one", &[(0, 3, RELEASE), (4, 9, ACCEPT)]), queue.ask("other", &[])];
+    queue.cluster.advance(1_000);
+    assert!(calls.iter().all(|call| queue.is_waiting(*call)));
+    queue.cluster.lose = None;
+    assert_eq!(queue.outcome(calls[0]).acknowledge_fault.code, 0);
+    assert_eq!(acquired(&queue.outcome(calls[1])), [(0, 3, 2)]);
+    assert_eq!(queue.take("third"), []);
+    queue.cluster.advance(LOCK_MS);
+    assert_eq!(queue.take("third"), [(0, 0, 3)]);
+}
+
+#[test]
+fn writes_failing_past_lock_expiry_cause_no_extra_delivery() {
+    for (of_answers, changes_leader) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut queue = Queue::new(3);
+        queue.lose_writes(of_answers);
+        assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 7, "REQUEST_TIMED_OUT");
+        for _ in 0..8 {
+            assert_eq!(
+                queue.take("other"),
+                [],
+                "nothing is delivered before its delivery count is committed"
+            );
+        }
+        queue.cluster.advance(LOCK_MS);
+        queue.cluster.lose = None;
+        if changes_leader {
+            queue.replace_leader();
+        }
+        let mut counts = vec![vec![1]; 10];
+        while let Some(ranges) = Some(queue.take("other")).filter(|ranges| !ranges.is_empty()) {
+            for (first, last, count) in ranges {
+                (first..=last).for_each(|offset| counts[offset as usize].push(count));
+                assert_eq!(queue.say("other", &[(first, last, RELEASE)]), 0);
+            }
+        }
+        assert_eq!(
+            counts,
+            vec![vec![1, 2, 3]; 10],
+            "responses dropped: {of_answers}, leader changed: {changes_leader}"
+        );
+    }
+}
+
+#[test]
+fn leader_suspended_past_lock_expiry_rejects_a_late_acknowledgement() {
+    let mut queue = Queue::new(1);
+    let leader = queue.cluster.leader(queue.partition);
+    queue.cluster.pause(leader);
+    queue.cluster.advance(LOCK_MS + 1);
+    queue.cluster.resume(leader);
+    assert_eq!(queue.say("one", &[(0, 9, ACCEPT)]), 121, "INVALID_RECORD_STATE");
+    assert_eq!(queue.take("other"), [(0, 9, 2)]);
+}
+
+#[test]
+fn a_fetch_without_time_to_wait_still_waits_for_the_budget_that_another_shard_holds() {
+    let mut queue = Queue::new(3);
+    assert_eq!(queue.say("one", &[(0, 3, RELEASE)]), 0);
+    let budget = Budget::new(100, 1 << 20);
+    let (records, bytes) = budget.take().expect("no shard holds the budget");
+    let (partition, acknowledged) = (queue.partition, Vec::new());
+    let wish = Wish {
+        min_bytes: 1,
+        max_wait_ms: 0,
+        only_waits: false,
+        is_exact: true,
+        range_records: 100,
+        budget: budget.clone(),
+    };
+    let slice = ShareSlice {
+        group: "g".into(),
+        holder: Holder { member: "two".into(), session: 1 },
+        items: vec![ShareItem { partition, acknowledged, is_fetched: true, is_new: false }],
+        wish: Some(wish),
+    };
+    let leader = queue.cluster.leader(partition);
+    let call = (leader, queue.cluster[leader].ask(Request::Share(Box::new(ShareRequest::Serve(slice)))));
+    queue.cluster.settle();
+    assert!(queue.is_waiting(call));
+    budget.put_back(records, bytes);
+    assert_eq!(acquired(&queue.outcome(call)), [(0, 3, 2)]);
+}

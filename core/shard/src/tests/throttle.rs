@@ -1,0 +1,141 @@
+//! Tests of throttled catch-up, measured in bytes over simulated time.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use bytes::BytesMut;
+use chronik_core_config::layers::ConfigMap;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::membership::{reassign, view};
+use super::*;
+use crate::message::*;
+
+const BATCH_BYTES: usize = 100 << 10;
+
+const BATCHES: usize = 120;
+
+fn value(bytes: usize) -> BytesMut {
+    records_of(&[&vec![7; bytes]], WALL_MS)
+}
+
+fn with_rate(config: &str, rate: u64) -> Cluster {
+    let configs = ConfigMap::from([(config.to_owned(), rate.to_string())]);
+    Cluster::with(&Setup { configs, ..Setup::default() })
+}
+
+/// Counts the bytes of entries that are sent to a node.
+fn count_to(cluster: &mut Cluster, node: i32) -> Rc<Cell<u64>> {
+    let counted = Rc::new(Cell::new(0));
+    let counter = counted.clone();
+    cluster.lose = Some(Box::new(move |_, to, message| {
+        if let PeerMessage::Raft { group, message } = message
+            && to == NodeId(node)
+            && *group != RaftGroupId::METADATA
+        {
+            let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
+            counter.set(counter.get() + bytes as u64);
+        }
+        false
+    }));
+    counted
+}
+
+fn fill(cluster: &mut Cluster, leader: i32, group: RaftGroupId) {
+    for _ in 0..BATCHES {
+        assert_eq!(cluster.produce(leader, group, value(BATCH_BYTES), Acks::All).error, ErrorCode::None);
+    }
+}
+
+/// Returns whether a record is acknowledged within a few heartbeats, which is far sooner than a throttled
+/// append would allow.
+fn is_acknowledged_soon(cluster: &mut Cluster, leader: i32, group: RaftGroupId) -> bool {
+    let call = cluster.ask_produce(leader, group, value(10), Acks::All);
+    cluster.settle();
+    (0..20).any(|_| {
+        let outcome = cluster.produced(leader, call);
+        cluster.advance(if outcome.is_some() { 0 } else { 10 });
+        outcome.is_some_and(|outcome| outcome.error == ErrorCode::None)
+    })
+}
+
+/// Bytes allowed above the rate: one append, plus the entries that a replica may still lack when it is
+/// promoted to voter.
+const BURST_BYTES: u64 = 2 << 20;
+
+/// Adds a replica on a second node at a throttled rate, while the partition receives writes.
+fn grows_at(rate_config: &str, replicas_config: &str) {
+    const RATE: u64 = 2_000_000;
+    let mut cluster = with_rate(rate_config, RATE);
+    let group = cluster.topic_of(TOPIC, 1, 1, &[(replicas_config, "*")]);
+    let leader = cluster.leader(group);
+    fill(&mut cluster, leader, group);
+    let joiner = cluster.others(leader)[0];
+    let sent = count_to(&mut cluster, joiner);
+    reassign(&mut cluster, &[leader, joiner]);
+    let start_ms = cluster.now.mono_ms;
+    let mut took_ms = 0;
+    while view(&cluster).is_reassigning() || cluster.in_sync(leader, group).len() < 2 {
+        took_ms = cluster.now.mono_ms - start_ms;
+        assert!(took_ms < 30_000, "the reassignment completes within 30 s");
+        let allowed = took_ms * RATE / 1_000 + BURST_BYTES;
+        assert!(
+            sent.get() <= allowed,
+            "{} bytes were sent in {took_ms} ms, which exceeds the rate",
+            sent.get()
+        );
+        assert!(
+            is_acknowledged_soon(&mut cluster, leader, group),
+            "an acknowledgement was delayed {took_ms} ms into the reassignment"
+        );
+        cluster.advance(10);
+    }
+    let ideal_ms = (BATCHES * BATCH_BYTES) as u64 * 1_000 / RATE;
+    assert!(
+        (ideal_ms / 2..ideal_ms * 3).contains(&took_ms),
+        "the reassignment took {took_ms} ms, expected about {ideal_ms} ms"
+    );
+    assert_eq!(cluster.leader(group), leader, "throttling causes no leader change");
+    cluster.wait_until("the new replica has caught up", |cluster| {
+        cluster.high_watermark(joiner, group) == cluster.high_watermark(leader, group)
+    });
+}
+
+#[test]
+fn a_leader_fills_a_new_replica_no_faster_than_it_may() {
+    grows_at("leader.replication.throttled.rate", "leader.replication.throttled.replicas");
+}
+
+#[test]
+fn a_new_replica_is_filled_no_faster_than_it_may() {
+    grows_at("follower.replication.throttled.rate", "follower.replication.throttled.replicas");
+}
+
+#[test]
+fn a_replica_in_sync_or_needed_is_never_held_back() {
+    for side in ["leader", "follower"] {
+        let mut cluster = with_rate(&format!("{side}.replication.throttled.rate"), 1_000);
+        let replicas = format!("{side}.replication.throttled.replicas");
+        let group = cluster.topic(TOPIC, 1, &[(&replicas, "*"), ("min.insync.replicas", "2")]);
+        let leader = cluster.leader(group);
+        let [late, other] = cluster.others(leader)[..] else { panic!("three nodes") };
+        let before_ms = cluster.now.mono_ms;
+        fill(&mut cluster, leader, group);
+        assert!(cluster.now.mono_ms - before_ms < 2_000, "{side}: in-sync replicas are not throttled");
+        cluster.kill(late, true);
+        fill(&mut cluster, leader, group);
+        cluster.restart(late);
+        cluster.advance(3_000);
+        let all = cluster.high_watermark(leader, group);
+        let has = cluster.high_watermark(late, group);
+        assert!(has < all, "{side}: the lagging replica must be throttled, but has {has} of {all} records");
+        assert!(is_acknowledged_soon(&mut cluster, leader, group));
+        // With the other follower down, every commit needs the lagging replica.
+        cluster.kill(other, true);
+        cluster.wait_until("the lagging replica has caught up", |cluster| {
+            cluster.in_sync(leader, group).len() == 2 && cluster.high_watermark(late, group) >= all
+        });
+        assert!(is_acknowledged_soon(&mut cluster, leader, group), "{side}");
+    }
+}

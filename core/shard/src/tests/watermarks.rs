@@ -1,0 +1,79 @@
+//! Tests of high watermark queries, which shard 0 sends to leaders on other nodes.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use chronik_net_codec::Uuid;
+use chronik_net_codec::peer_protocol::GROUPS_FROM;
+use chronik_wal::types::NodeId;
+
+use super::*;
+use crate::Event;
+use crate::message::*;
+
+/// Enough partitions that nodes 2 and 3 each lead more than the limit of concurrent requests.
+const PARTITIONS: i32 = 240;
+
+/// A partition, its leader and its high watermark.
+type Led = ((Uuid, i32), i32, i64);
+
+/// Creates single-replica partitions, and returns those that node 1 does not lead.
+fn spread() -> (Cluster, Vec<Led>) {
+    let mut cluster = Cluster::new();
+    cluster.topic_of(TOPIC, PARTITIONS, 1, &[]);
+    let id = cluster[1].shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
+    let mut elsewhere = Vec::new();
+    for number in 0..PARTITIONS {
+        let group = cluster[1].group(TOPIC, number as usize);
+        let (leader, end) = (cluster.leader(group), number % 7);
+        if leader != 1 {
+            (0..end)
+                .for_each(|_| _ = cluster.produce(leader, group, records_of(&[b"job"], WALL_MS), Acks::All));
+            elsewhere.push(((id, number), leader, i64::from(end)));
+        }
+    }
+    cluster.advance(1_000);
+    (cluster, elsewhere)
+}
+
+/// Queries high watermarks through node 1. Returns the results and the elapsed time.
+fn ask(cluster: &mut Cluster, partitions: impl Iterator<Item = (Uuid, i32)>) -> (Vec<Option<i64>>, u64) {
+    let begun_ms = cluster.now.mono_ms;
+    match cluster.answer(1, Request::Watermarks(partitions.collect())) {
+        Reply::Watermarks(found) => {
+            (found.into_iter().map(|end| Some(end?.0)).collect(), cluster.now.mono_ms - begun_ms)
+        }
+        other => panic!("expected high watermarks, got {other:?}"),
+    }
+}
+
+#[test]
+fn each_leader_reports_its_watermarks_and_a_silent_one_delays_no_other() {
+    let (mut cluster, all) = spread();
+    let partitions = || all.iter().map(|(partition, ..)| *partition);
+    let without =
+        |node| all.iter().map(|(_, leader, end)| (*leader != node).then_some(*end)).collect::<Vec<_>>();
+    assert_eq!(ask(&mut cluster, partitions()), (without(0), 0));
+    let unknown = [(Uuid::from_u128(7), 0), (all[0].0.0, PARTITIONS), (all[0].0.0, -1)];
+    assert_eq!(ask(&mut cluster, unknown.into_iter()), (vec![None; 3], 0));
+
+    let lost = Rc::new(Cell::new(0));
+    let count = lost.clone();
+    cluster.lose = Some(Box::new(move |_, to, message| {
+        let is_lost = to == NodeId(3) && matches!(message, PeerMessage::Share { .. });
+        count.set(count.get() + usize::from(is_lost));
+        is_lost
+    }));
+    assert_eq!(ask(&mut cluster, partitions()), (without(3), 500));
+    assert!(all.iter().filter(|(_, leader, _)| *leader == 3).count() > 64);
+    assert_eq!(lost.take(), 64, "the peer connection is not flooded");
+
+    cluster[1].handle(Event::OlderNode(NodeId(3), GROUPS_FROM - 1));
+    assert_eq!(
+        (ask(&mut cluster, partitions()), lost.get()),
+        ((without(3), 0), 0),
+        "no request is sent to a node that is too old to decode it"
+    );
+    cluster.kill(2, true);
+    assert_eq!(ask(&mut cluster, partitions()), (vec![None; all.len()], 0));
+}

@@ -1,0 +1,329 @@
+//! Applies metadata changes: creates, configures and deletes this shard's partitions according to the
+//! committed metadata log.
+//!
+//! Shard 0 sends each published snapshot with the changes since the previous one, and a shard acts on those
+//! that affect its own Raft groups. Creating a partition needs no file and no separate fsync
+//! (core/docs/safety.md, rule 21), only one frame in the next WAL write.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_core_config::broker::BrokerConfig;
+use chronik_core_config::topic::TopicConfig;
+use chronik_core_coordinator::share::ShareCoordinator;
+use chronik_core_metadata::command::ConfigScope;
+use chronik_core_metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE};
+use chronik_core_metadata::snapshot::{Snapshot, TopicView};
+use chronik_core_metadata::state::{Change, Topic};
+use chronik_raft::driver::NewGroup;
+use chronik_wal::entry::{LogSink, LogStart};
+use chronik_wal::partition::{FileDone, FileLimits, PartitionIdentity, PartitionLog, RollPolicy};
+use chronik_wal::types::{PeerId, RaftGroupId};
+
+use super::Shard;
+use super::creation::MADE_PER_TURN_MAX;
+use crate::partition::{Partition, PartitionName, is_compacted, producer_limits};
+
+impl Shard {
+    /// Applies a newer metadata snapshot.
+    pub(crate) fn adopt(&mut self, snapshot: Arc<Snapshot>, changes: &[Change]) {
+        let (node, known) = (self.context.node, snapshot.brokers.contains_key(&self.context.node));
+        if known
+            && self.context.is_registered(&self.context.snapshot)
+            && !self.context.is_registered(&snapshot)
+        {
+            // The metadata has given this node's replicas new peer ids, and those ids belong to the other
+            // data directory.
+            return self.context.fail(format!(
+                "node {node} was registered with another data directory, so the data in this directory is \
+                 obsolete; to run node {node} here, stop the other process and restart this one with an \
+                 empty data directory"
+            ));
+        }
+        let before = self.context.config.clone();
+        if !Arc::ptr_eq(&self.context.config, &snapshot.config) {
+            self.context.config = snapshot.config.clone();
+            self.coordinators.configure(&self.context);
+        }
+        self.context.snapshot = snapshot;
+        self.coordinators.set_topics(&self.context);
+        let mut newest = None;
+        for change in changes {
+            match change {
+                Change::TopicCreated(topic) => {
+                    self.add_partitions(topic, 0);
+                    newest = newest.max(topic.partitions.iter().map(|partition| partition.group).max());
+                }
+                Change::PartitionsAdded(topic, first) => {
+                    self.add_partitions(topic, *first as usize);
+                    newest = newest.max(topic.partitions.iter().map(|partition| partition.group).max());
+                }
+                Change::TopicDeleted(topic) => self.topic_deleted(topic),
+                Change::ReplicasPlaced(topic, number) => self.replicas_placed(topic, *number),
+                Change::BrokerReturned(_, placed) => {
+                    placed.iter().for_each(|(topic, number)| self.replicas_placed(topic, *number));
+                }
+                Change::ConfigsChanged(ConfigScope::Topic(id)) => {
+                    if let Some(topic) = self.context.snapshot.topic_by_id(id).cloned() {
+                        self.configure(&topic);
+                    }
+                }
+                Change::ConfigsChanged(ConfigScope::Group(_)) => {}
+                Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all(),
+                _ => {}
+            }
+        }
+        let rates = |config: &BrokerConfig| {
+            (config.leader_replication_throttled_rate, config.follower_replication_throttled_rate)
+        };
+        if rates(&before) != rates(&self.context.config) {
+            self.replication.throttle_changed(&mut self.context);
+        }
+        self.replication.free_needed_leaders(&mut self.context);
+        if let Some(newest) = newest {
+            self.make_partitions();
+            self.groups_known(newest);
+        }
+    }
+
+    fn add_partitions(&mut self, topic: &Topic, first: usize) {
+        // The topic may have been deleted before this snapshot was published.
+        let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
+        for (number, partition) in (0i32..).zip(&view.partitions).skip(first) {
+            if self.context.own_replica(partition).is_none() {
+                continue;
+            }
+            let placed = usize::try_from(number).ok().and_then(|at| topic.partitions.get(at));
+            let stands_first = placed.is_some_and(|placed| placed.first_leader == self.context.node);
+            self.creation.queue(&self.context, partition.group, topic.id, number, stands_first);
+        }
+    }
+
+    /// Creates as many queued partitions as one step allows. Returns true if more may be created immediately.
+    pub(super) fn make_partitions(&mut self) -> bool {
+        if !self.creation.begin_turn(&self.context) {
+            return false;
+        }
+        for _ in 0..MADE_PER_TURN_MAX {
+            let Some(group) = self.creation.next(self.context.now.mono_ms) else { return false };
+            self.make_partition(group);
+        }
+        true
+    }
+
+    /// Creates a queued partition.
+    pub(super) fn make_partition(&mut self, group: RaftGroupId) {
+        let Some(waiting) = self.creation.take(group) else { return };
+        let Some(view) = self.context.snapshot.topic_by_id(&waiting.topic).cloned() else { return };
+        let Ok(at) = usize::try_from(waiting.number) else { return };
+        if view.partitions.get(at).is_none_or(|partition| partition.group != group) {
+            return;
+        }
+        self.add_partition(&view, at);
+        self.creation.made(group, self.context.now.mono_ms);
+        if waiting.stands_first {
+            self.context.driver.campaign(group);
+        }
+    }
+
+    /// Applies a changed replica assignment: the local replica is added, removed, or updated with the new
+    /// members.
+    fn replicas_placed(&mut self, topic: &Topic, number: i32) {
+        let Some(view) = self.context.snapshot.topic_by_id(&topic.id).cloned() else { return };
+        let Ok(at) = usize::try_from(number) else { return };
+        let Some(partition) = view.partitions.get(at) else { return };
+        let (group, own) = (partition.group, self.context.own_replica(partition));
+        if own.is_some() && self.context.damaged.get(&group).map(|damaged| damaged.peer) == own {
+            // Only other replicas changed. This corrupt replica waits for a new peer id: it has lost its log
+            // and its vote, so it must not restart under the old id.
+            return;
+        }
+        let held = self.context.driver.state(group).map(|state| state.peer);
+        if held.is_some() && held == own {
+            self.context.members_placed(group, partition.replicas.to_vec());
+            self.replication.drive_membership(&mut self.context, group);
+            self.replication.preference_changed(&self.context, group);
+            return self.replication.refresh_in_sync(&mut self.context, group);
+        }
+        // Any local data belongs to a replica that was removed or has lost its log.
+        self.remove_partition(group);
+        self.add_partition(&view, at);
+    }
+
+    pub(crate) fn add_partition(&mut self, topic: &TopicView, number: usize) {
+        let partition = &topic.partitions[number];
+        let Some(peer) = self.context.own_replica(partition) else { return };
+        if self.context.damaged.contains_key(&partition.group) {
+            return;
+        }
+        // If old files are still being deleted, the replica is created when the deletion finishes.
+        if self.context.driver.contains(partition.group) || self.storage.is_being_removed(partition.group) {
+            return;
+        }
+        // A joining replica is not among the initial voters. It waits for a log entry or a snapshot to
+        // promote it.
+        let voters: Vec<PeerId> = partition.base.iter().map(|replica| replica.peer).collect();
+        let new = NewGroup {
+            group: partition.group,
+            peer,
+            voters,
+            configuration_index: partition.base_index,
+            snapshot_data: Bytes::new(),
+        };
+        if let Err(error) = self.context.driver.create_group(new, &mut self.context.wal) {
+            return self
+                .context
+                .fail(format!("group {} of {}-{number}: {error}", partition.group, topic.name));
+        }
+        let files = PartitionLog::new(
+            &self.context.store,
+            identity(topic, number as i32, partition.group),
+            LogStart::default(),
+            file_limits(topic),
+        );
+        let name = partition_name(topic, number as i32);
+        let mut made =
+            Partition::new(name, partition.group, topic.config.clone(), files, &self.context.config);
+        made.members = partition.replicas.to_vec();
+        self.context.partitions.insert(partition.group, made);
+        self.configure_replica(partition.group);
+        self.context.tell_unreachable(partition.group, &[]);
+        self.add_coordinator(&topic.name, partition.group, number as i32);
+    }
+
+    /// Hosts the coordinator of a partition, if its topic has coordinators.
+    pub(super) fn add_coordinator(&mut self, topic: &str, group: RaftGroupId, partition: i32) {
+        match topic {
+            CONSUMER_OFFSETS => {
+                self.coordinators.groups.add_groups(&mut self.context, group, partition, self.start_seed);
+            }
+            SHARE_STATE => {
+                let coordinator = ShareCoordinator::new(self.context.snapshot.clone());
+                self.coordinators.shares.add(&self.context, group, coordinator);
+            }
+            TRANSACTION_STATE => self.coordinators.transactions.add_transactions(&self.context, group),
+            _ => {}
+        }
+    }
+
+    pub(super) fn remove_coordinator(&mut self, group: RaftGroupId) {
+        self.coordinators.end(&mut self.context, group);
+        self.run_coordinators();
+        self.coordinators.remove(group);
+        self.shares.partition_touched(group);
+    }
+
+    /// Applies a partition's configuration to the WAL and to Raft.
+    pub(super) fn configure_replica(&mut self, group: RaftGroupId) {
+        let context = &mut self.context;
+        if let Some((partition, state)) = context.partitions.get(&group).zip(context.driver.state(group)) {
+            context.wal.set_cached(group, state.peer, partition.write_caching_ms().is_some());
+        }
+        // Followers need the latest commit index only if they serve reads: in the metadata quorum, or with
+        // follower fetching. Otherwise announcing each commit would needlessly double the number of messages.
+        let is_served = group == RaftGroupId::METADATA || context.config.rack_aware_replica_selector;
+        context.driver.set_announces_commits(group, is_served);
+    }
+
+    fn configure(&mut self, topic: &TopicView) {
+        for partition in &topic.partitions {
+            if let Some(own) = self.context.partitions.get_mut(&partition.group) {
+                own.config = topic.config.clone();
+                self.configure_replica(partition.group);
+                self.replication.throttle_members(&mut self.context, partition.group);
+            }
+        }
+    }
+
+    fn configure_all(&mut self) {
+        let limits = producer_limits(&self.context.config);
+        self.context.partitions.values_mut().for_each(|partition| partition.producers.set_limits(limits));
+        let snapshot = self.context.snapshot.clone();
+        snapshot.topics.values().for_each(|topic| self.configure(topic));
+    }
+
+    fn topic_deleted(&mut self, topic: &Topic) {
+        for partition in &topic.partitions {
+            self.remove_partition(partition.group);
+        }
+        self.coordinators.topic_deleted(&self.context, &topic.name, topic.id);
+    }
+
+    /// Handles a finished step of deleting a removed replica's files. After the last step, a new replica of
+    /// the same partition may be created.
+    pub(super) fn removed_files_done(&mut self, group: RaftGroupId, done: FileDone) {
+        let Some((topic, number)) = self.storage.removed_files_done(&mut self.context, group, done) else {
+            return;
+        };
+        let view = self.context.snapshot.topic_by_id(&topic).cloned();
+        if let (Some(view), Ok(at)) = (view, usize::try_from(number))
+            && at < view.partitions.len()
+        {
+            self.add_partition(&view, at);
+        }
+    }
+
+    pub(super) fn remove_partition(&mut self, group: RaftGroupId) {
+        if let Some(damaged) = self.context.damaged.remove(&group) {
+            self.context.wal.put_removed(group);
+            self.storage.delete_damaged_replica(&mut self.context, group, damaged.identity);
+        }
+        if !self.context.partitions.contains_key(&group) {
+            return;
+        }
+        self.remove_coordinator(group);
+        let mut decided = Vec::new();
+        if let Some(partition) = self.context.partitions.get_mut(&group) {
+            partition.fail_waiters(&mut decided);
+        }
+        self.decide(group, decided);
+        let Some(mut partition) = self.context.partitions.remove(&group) else { return };
+        self.context.driver.remove_group(group, &mut self.context.wal);
+        let mark = self.context.wal.filling_turn();
+        self.storage.keep_while_written(&self.context, group, mark);
+        self.replication.throttle_ends(&mut self.context, group);
+        self.quorum_heard(group);
+        self.clients.end_admissions(&mut self.context, group);
+        let fetches = std::mem::take(&mut partition.fetch_waiters);
+        self.clients.partition_removed(&mut self.context, group, fetches);
+        self.storage.delete_replica(&mut self.context, group, partition);
+    }
+}
+
+/// Returns the identity stored in a partition's files.
+pub fn identity(topic: &TopicView, partition: i32, group: RaftGroupId) -> PartitionIdentity {
+    PartitionIdentity { topic: topic.name.to_string(), partition, topic_id: *topic.id.as_bytes(), group }
+}
+
+/// Returns the identity stored in the files of the metadata log.
+pub fn metadata_identity() -> PartitionIdentity {
+    PartitionIdentity {
+        topic: CLUSTER_METADATA.to_owned(),
+        partition: 0,
+        topic_id: [0; 16],
+        group: RaftGroupId::METADATA,
+    }
+}
+
+pub(crate) fn partition_name(topic: &TopicView, index: i32) -> PartitionName {
+    PartitionName { topic: topic.name.clone(), topic_id: topic.id, index }
+}
+
+/// Returns the policy for rolling a topic's segments. A segment is rolled within `max.compaction.lag.ms`,
+/// because only closed segments are compacted. The compacted log format is not written while any node of the
+/// cluster cannot read it.
+pub(crate) fn roll_policy(snapshot: &Snapshot, config: &TopicConfig, topic: &str) -> RollPolicy {
+    let is_compacted = snapshot.compacts && is_compacted(config, topic);
+    let segment_ms = i64::try_from(config.segment_ms).unwrap_or(i64::MAX);
+    let lag_ms = if is_compacted { config.max_compaction_lag_ms } else { i64::MAX };
+    RollPolicy {
+        segment_bytes: config.segment_bytes,
+        segment_ms: segment_ms.min(lag_ms),
+        jitter_ms: 0,
+        is_compacted,
+    }
+}
+
+pub(crate) fn file_limits(topic: &TopicView) -> FileLimits {
+    FileLimits { index_interval_bytes: topic.config.index_interval_bytes, ..FileLimits::default() }
+}

@@ -1,0 +1,461 @@
+//! One shard step (a "turn"). A step handles the effects of all pending events together, and results in one
+//! round of Raft ready handling, one WAL write and one batch of replies.
+//!
+//! ```text
+//! timers, stalled produce ─▶ Raft ready ─▶ apply committed ─▶ coordinators, fetches ─▶ write-behind, recycling ─▶ WAL write
+//!                               ▲────────────── new proposals ───────────────┘
+//! ```
+//! Group commit needs no timer: while one WAL write is in flight, the data for the next one accumulates.
+
+use chronik_raft::driver::{DriverOutput, Installed, Outgoing};
+use chronik_raft::leadership::Leadership;
+use chronik_wal::entry::{EntryKind, LogEntry};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::producer_state::ProducerTable;
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex};
+
+use super::{Job, JobOwner, Now, Shard, Timer};
+use crate::partition::apply::Applied;
+use crate::partition::early_acks::EarlyAcks;
+use crate::partition::{Waiter, Waiting, producer_limits};
+use crate::storage::complete_snapshot;
+
+/// Maximum number of Raft ready passes per step. Remaining work waits for the next step, so that no step
+/// blocks the executor for long.
+const PASSES_MAX: usize = 8;
+
+/// Interval of the periodic tasks. A renamed file is unlinked at most this long after its deletion delay
+/// expires.
+const PERIODIC_TASKS_EVERY_MS: u64 = 1_000;
+
+impl Shard {
+    /// Runs one shard step, which does the work that earlier events have triggered. Returns true if more work
+    /// is ready immediately.
+    pub fn turn(&mut self, now: Now) -> bool {
+        self.context.now = now;
+        // ORDER: replay missed ticks before anything is answered or expires, so that a leader that was
+        // suspended steps down (core/docs/safety.md, rule 22).
+        self.context.driver.tick(now.mono_ms);
+        self.clients.answer_local(&mut self.context);
+        self.fire_timers();
+        self.context.let_leaders_send();
+        self.clients.retry_held(&mut self.context);
+        self.clients.retry_stalled(&mut self.context);
+        self.coordinators.retry_appends();
+        let waits_for_commits = self.clients.waits_for_room() && !self.context.has_space_to_produce();
+        let makes_more = self.make_partitions();
+        let mut more = true;
+        let visits_before = self.context.driver.counters().visits;
+        for _ in 0..PASSES_MAX {
+            let mut output = DriverOutput::default();
+            more = self.context.driver.run_ready(&mut self.context.wal, &mut output);
+            self.context.memory.proposed_bytes = 0;
+            self.take_in(output);
+            self.run_coordinators();
+            if self.controller.is_some() {
+                self.tell_leaders();
+            }
+            let is_image_under_way = self.storage.begins_anew(RaftGroupId::METADATA);
+            self.on_controller(|controller, context| controller.run(context, is_image_under_way));
+            // New proposals from coordinators and the controller must be handled in this step, because
+            // nothing else would wake the shard for them.
+            more |= self.context.driver.has_work() || self.coordinators.has_work();
+            let is_full = self.context.driver.counters().visits - visits_before
+                >= self.context.driver.visits_max() as u64;
+            if !more || is_full {
+                break;
+            }
+        }
+        if !more {
+            self.context.memory.proposed_bytes = 0;
+        }
+        self.clients.settle_lagging(&mut self.context);
+        self.fill_cache();
+        self.wake_touched();
+        if self.context.works_on_files() {
+            // Run compaction before write-behind. Otherwise compaction would have to wait for the append that
+            // write-behind starts on the same partition.
+            self.storage.proceed_compaction(&mut self.context);
+            if self.writes_files() {
+                let is_short = self.waits_for_room();
+                self.storage.write_files(&mut self.context, is_short);
+            }
+            self.storage.recycle(&mut self.context);
+            self.storage.keep_starts_short(&mut self.context);
+        }
+        self.proceed_stop();
+        self.tell_leaders();
+        self.on_controller(|controller, context| controller.tell_news(context));
+        self.context.watch_space();
+        self.context.wal.idle_tick(now.mono_ms);
+        while let Some(job) = self.context.wal.next_job(now.mono_ms) {
+            self.context.start_job(JobOwner::Wal, Job::Wal(job));
+        }
+        if self.write_delayed_until_ms().is_none()
+            && let Some(turn) = self.context.wal.start_turn()
+        {
+            self.write_started();
+            self.context.metrics.wal_bytes.add(turn.padded_len as u64);
+            self.context.metrics.file_bytes.add(turn.placed_len() as u64);
+            self.storage.placed(turn.placed_len());
+            self.context.out.turn = Some(turn);
+        }
+        more |= makes_more || self.clients.has_read_ahead_due();
+        more || (waits_for_commits && self.context.has_space_to_produce())
+    }
+
+    /// Returns when the next timer is due, in monotonic ms.
+    #[must_use]
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        let timer = self.context.timers.first().map(|(at, _)| *at);
+        let raft = self.context.driver.next_wake_ms();
+        let files = self.storage.write_behind_due_ms(&self.context);
+        let recycling = self.storage.recycle_due_ms(&self.context);
+        let compaction = self.storage.compaction_due_ms(&self.context);
+        let log = [self.wal_idle_ms(), self.context.wal.next_piece_ms(), self.context.measurement_due_ms()];
+        [
+            timer,
+            raft,
+            self.write_delayed_until_ms(),
+            files,
+            recycling,
+            compaction,
+            self.creation.due_ms(self.context.now.mono_ms),
+        ]
+        .into_iter()
+        .chain(log)
+        .flatten()
+        .min()
+    }
+
+    /// Returns when the WAL may need its next closing mark, or `None` if nothing was written since the last
+    /// one.
+    fn wal_idle_ms(&self) -> Option<u64> {
+        const LOOK_AGAIN_MS: u64 = 100;
+        (!self.context.wal.is_closed()).then_some(self.context.now.mono_ms + LOOK_AGAIN_MS)
+    }
+
+    fn fire_timers(&mut self) {
+        while let Some((at_ms, timer)) = self.context.timers.first().copied() {
+            if at_ms > self.context.now.mono_ms {
+                return;
+            }
+            self.context.timers.pop_first();
+            match timer {
+                Timer::Produce(slice) => self.clients.produce_timed_out(&mut self.context, slice),
+                Timer::Admission(group, producer_id) => {
+                    self.clients.admission_due(&mut self.context, group, producer_id);
+                }
+                Timer::Fetch(fetch) => self.clients.fetch_due(&mut self.context, fetch),
+                Timer::Commit(call) => self.clients.commit_timed_out(&mut self.context, call),
+                Timer::Delete(request) => self.clients.finish_delete(&mut self.context, request, true),
+                Timer::Plan(plan) => {
+                    self.on_controller(|controller, context| controller.plan_timed_out(context, plan))
+                }
+                Timer::Election(number) => {
+                    let transfers = self
+                        .on_controller(|controller, context| controller.proceed_election(context, number));
+                    self.hand_over(&transfers);
+                }
+                Timer::Forward(sequence) => {
+                    self.on_controller(|controller, context| controller.forward_timed_out(context, sequence));
+                }
+                Timer::Controller => {
+                    let is_image_under_way = self.storage.begins_anew(RaftGroupId::METADATA);
+                    self.on_controller(|controller, context| {
+                        controller.run_periodic_tasks(context, is_image_under_way);
+                    });
+                }
+                Timer::Coordinator(group) => self.coordinators.timer_due(&self.context, group),
+                Timer::Share(number) => self.shares.timer_due(&mut self.context, number),
+                Timer::Watermarks(number) => self.watermarks.finish(&mut self.context, number),
+                Timer::Balance => self.replication.balance(&mut self.context),
+                // Only replies to transfer requests that have timed out. The transfers of a shutdown are
+                // checked later in this step.
+                Timer::Transfers => self.replication.transfers_due(&mut self.context),
+                Timer::Membership => {
+                    let mut round = self.replication.begin_round(&self.context);
+                    while let Some((request, ms)) =
+                        self.replication.proceed_round(&mut self.context, &mut round)
+                    {
+                        self.ask_controller(request, ms);
+                    }
+                }
+                Timer::CatchUp => self.replication.catch_up_due(&mut self.context),
+                Timer::InSync => self.replication.in_sync_due(&mut self.context),
+                Timer::Throttle => self.replication.throttle_due(&mut self.context),
+                Timer::Periodic => self.run_periodic_tasks(),
+            }
+        }
+    }
+
+    fn take_in(&mut self, output: DriverOutput) {
+        for installed in &output.installed {
+            self.snapshot_installed(installed);
+        }
+        for committed in output.committed {
+            self.apply(committed.group, &committed.entries);
+        }
+        // ORDER: a replica acts as leader only after it has applied the first entry of its term
+        // (core/docs/safety.md, rule 11).
+        for (group, leadership) in output.leadership {
+            self.leadership_changed(group, leadership);
+        }
+        for group in output.contacts {
+            self.quorum_heard(group);
+            self.clients.contact_heard(group);
+        }
+        self.clients.answer_local(&mut self.context);
+        let mut messages = output.messages;
+        for Outgoing { to, group, message } in messages.iter_mut().filter(|out| out.message.has_snapshot()) {
+            if let Some(node) = self.context.reachable(*group, *to) {
+                complete_snapshot(&self.context, *group, node, message);
+            }
+        }
+        self.replication.send_out(&mut self.context, messages, output.heartbeats);
+        for fetch in output.fetches {
+            self.replication.read_for_follower(&mut self.context, fetch);
+        }
+        for compacted in output.compacted {
+            if let Some(partition) = self.context.partitions.get_mut(&compacted.group) {
+                partition.logged_start = (compacted.log_start.offset, compacted.turn);
+            }
+            self.storage.log_start_written(&compacted);
+        }
+    }
+
+    /// Runs the coordinators that have pending work.
+    pub(super) fn run_coordinators(&mut self) {
+        let waits = self.coordinators.run(&mut self.context);
+        waits.into_iter().for_each(|wait| self.ask_for_metadata(wait));
+    }
+
+    /// Runs the tasks that are due every second, regardless of activity.
+    fn run_periodic_tasks(&mut self) {
+        let now_ms = self.context.now.mono_ms;
+        self.context.set_timer(now_ms + PERIODIC_TASKS_EVERY_MS, Timer::Periodic);
+        let asks = self.replication.renew_damaged(&self.context);
+        asks.into_iter().for_each(|(request, ms)| self.ask_controller(request, ms));
+        let waits = self.coordinators.wait_again(&mut self.context);
+        waits.into_iter().for_each(|wait| self.ask_for_metadata(wait));
+        self.storage.check_retention(&mut self.context);
+    }
+
+    /// Handles a Raft snapshot that replaced a replica's entire log.
+    fn snapshot_installed(&mut self, installed: &Installed) {
+        let Installed { group, log_start, data, .. } = installed;
+        let mut decided = Vec::new();
+        let limits = producer_limits(&self.context.config);
+        let wall_ms = self.context.now.wall_ms;
+        let Some(partition) = self.context.partitions.get_mut(group) else { return };
+        tracing::info!(
+            group = group.0,
+            start = log_start.offset.0,
+            "installed a Raft snapshot, which replaces this replica's log"
+        );
+        partition.fail_waiters(&mut decided);
+        partition.install(*log_start, data, limits, wall_ms);
+        partition.logged_start = (log_start.offset, installed.turn);
+        if *group == RaftGroupId::METADATA {
+            self.on_controller(|controller, context| {
+                controller.metadata_installed(context, log_start.index, data);
+            });
+        }
+        self.storage.snapshot_installed(installed);
+        self.context.changed.touched.insert(*group);
+        self.decide(*group, decided);
+    }
+
+    /// Moves the start of the metadata log to `offset`. A metadata image replaces everything before the entry
+    /// at `at`.
+    fn replace_metadata_log(&mut self, offset: KafkaOffset, at: RaftIndex) {
+        if self.controller.as_ref().is_some_and(|host| host.is_ahead_of(at)) {
+            // During startup, the metadata state may already include entries after this one, so an image of
+            // that state would not match this entry.
+            return;
+        }
+        let image = self.on_controller(|controller, _| controller.metadata_image());
+        self.storage.metadata_image_made(&mut self.context, image, offset, at);
+    }
+
+    fn apply(&mut self, group: RaftGroupId, entries: &[LogEntry]) {
+        let mut decided = Vec::new();
+        for entry in entries {
+            let Some(partition) = self.context.partitions.get_mut(&group) else { return };
+            let applied = partition.apply(entry, self.context.now.mono_ms, self.context.now.wall_ms);
+            partition.take_waiters(entry.index, entry.term, &mut decided);
+            if let Applied::Marker { producer_id, commits } = applied {
+                // ORDER: a coordinator must see appends and markers in log order.
+                self.decide(group, std::mem::take(&mut decided));
+                self.coordinators.groups.marker_applied(group, producer_id, commits);
+            }
+            if let Applied::LogStart(offset) = applied {
+                match group {
+                    RaftGroupId::METADATA => self.replace_metadata_log(offset, entry.index),
+                    _ => self.storage.log_start_moved(&mut self.context, group, offset),
+                }
+            }
+            if group == RaftGroupId::METADATA {
+                self.on_controller(|controller, context| controller.apply_metadata(context, entry));
+            }
+        }
+        if group == RaftGroupId::METADATA {
+            self.on_controller(|controller, context| controller.keep_metadata_commit(context, entries));
+        }
+        let is_change =
+            |entry: &LogEntry| matches!(entry.kind, EntryKind::ConfChange | EntryKind::ConfChangeV2);
+        match entries.iter().any(is_change) {
+            true => {
+                self.replication.refresh_in_sync(&mut self.context, group);
+                self.context.driver.hurry_voters(group);
+            }
+            false => self.replication.watch_in_sync(&mut self.context, group),
+        }
+        self.context.changed.touched.insert(group);
+        self.storage.unwritten(&mut self.context, group);
+        self.decide(group, decided);
+    }
+
+    /// Resumes everything that waited for quorum contact. Called when the Raft group's quorum has responded
+    /// or this replica has lost leadership.
+    pub(super) fn quorum_heard(&mut self, group: RaftGroupId) {
+        self.clients.settle_doubted(&mut self.context, group);
+        if group == RaftGroupId::METADATA
+            && matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
+        {
+            self.on_controller(|controller, context| controller.plans_are_sure(context));
+        }
+        for number in self.clients.waiting_for(group) {
+            if let Some((call, request)) = self.clients.take_heard(number, group) {
+                self.serve(call, request);
+            }
+        }
+    }
+
+    fn leadership_changed(&mut self, group: RaftGroupId, leadership: Leadership) {
+        tracing::debug!(group = group.0, ?leadership, "leadership");
+        if matches!(leadership, Leadership::Leader { .. } | Leadership::Follower { .. }) {
+            self.context.metrics.leadership_changes.add(1);
+        }
+        let leads = matches!(leadership, Leadership::Leader { .. });
+        if let Some(partition) = self.context.partitions.get_mut(&group) {
+            let is_leaderless = matches!(leadership, Leadership::Unknown { .. });
+            let since_ms = partition.leaderless_since_ms.or(Some(self.context.now.mono_ms));
+            partition.leaderless_since_ms = since_ms.filter(|_| is_leaderless);
+        }
+        if !leads {
+            let mut decided = Vec::new();
+            if let Some(partition) = self.context.partitions.get_mut(&group) {
+                partition.fail_waiters(&mut decided);
+                if !partition.in_sync.nodes().is_empty() {
+                    partition.successor_until_ms =
+                        self.context.now.mono_ms + self.context.limits.timing.election_timeout_ms;
+                }
+                partition.producers.abandon_in_flight();
+                partition.gaps.clear();
+                partition.early_acks = EarlyAcks::default();
+                partition.has_been_led |= matches!(leadership, Leadership::Follower { .. });
+                partition.trimming = false;
+            }
+            self.decide(group, decided);
+            self.clients.end_admissions(&mut self.context, group);
+        } else {
+            self.became_leader(group);
+        }
+        if leads && is_planted(Bug::ProducersForgotten) {
+            let limits = producer_limits(&self.context.config);
+            if let Some(partition) = self.context.partitions.get_mut(&group) {
+                partition.producers = ProducerTable::new(limits);
+            }
+        }
+        self.clients.retry_held_of(&mut self.context, group);
+        self.context.changed.touched.insert(group);
+        match leads {
+            true => self.replication.in_sync_begins(&mut self.context, group),
+            false => self.replication.in_sync_ends(&mut self.context, group),
+        }
+        self.replication.leadership_changed(&mut self.context, group, leadership);
+        self.replication.drive_membership(&mut self.context, group);
+        match leads {
+            true => self.coordinators.begin(&self.context, group),
+            false => self.coordinators.end(&mut self.context, group),
+        }
+        if !leads {
+            self.quorum_heard(group);
+        }
+        if group == RaftGroupId::METADATA {
+            let is_image_under_way = self.storage.begins_anew(group);
+            self.on_controller(|controller, context| match leads {
+                true => controller.lead(context, is_image_under_way),
+                false => controller.resign(context),
+            });
+        }
+        self.report_leader(group, leadership);
+    }
+
+    /// Called when this replica becomes leader. Batches that were sent to the previous leader may still be in
+    /// transit.
+    fn became_leader(&mut self, group: RaftGroupId) {
+        let is_empty = self.context.driver.log_end_offset(group).unwrap_or_default().0 == 0;
+        let Some(partition) = self.context.partitions.get_mut(&group) else { return };
+        if partition.has_been_led || !is_empty {
+            partition.gaps.expect(self.context.now.mono_ms);
+        }
+        partition.has_been_led = true;
+    }
+
+    /// Reports the leader to shard 0, so that this node's metadata snapshots show the current Raft leader.
+    fn report_leader(&mut self, group: RaftGroupId, leadership: Leadership) {
+        let (term, leader) = match leadership {
+            Leadership::Leader { term } => (term, Some(self.context.node)),
+            Leadership::Follower { leader, term } => (term, self.context.node_of(group, leader)),
+            // A Raft group without a leader keeps its last leader as a hint.
+            Leadership::Elected { .. } | Leadership::Unknown { .. } => return,
+        };
+        let Some(leader) = leader else { return };
+        self.leader_known(group, term, leader);
+    }
+
+    /// Tells each waiting request whether the entry that it waited for was applied.
+    pub(crate) fn decide(&mut self, group: RaftGroupId, decided: Vec<(Waiter, bool)>) {
+        for (waiter, applied) in decided {
+            match waiter.who {
+                Waiting::Produce { .. } => {
+                    self.clients.produce_applied(&mut self.context, group, waiter, applied)
+                }
+                Waiting::Delete { .. } => self.clients.delete_decided(&mut self.context, waiter.who, applied),
+                Waiting::Coordinator { token } => {
+                    self.coordinators.batch_decided(&self.context, group, token, applied);
+                }
+                Waiting::Marker { producer_id, number } => {
+                    let marker = (group, producer_id, number);
+                    self.clients.marker_decided(&mut self.context, marker, applied);
+                }
+                Waiting::Metadata { plan } => {
+                    self.on_controller(|controller, context| {
+                        controller.plan_committed(context, plan, applied)
+                    });
+                }
+            }
+        }
+    }
+
+    fn wake_touched(&mut self) {
+        let touched = std::mem::take(&mut self.context.changed.touched);
+        if !touched.is_empty() {
+            self.clients.wake_fetches(&mut self.context, &touched);
+            for (call, request) in self.clients.take_committed(&mut self.context) {
+                self.serve_with_contact(call, request);
+            }
+        }
+        self.clients.use_reads_ahead(&mut self.context);
+        touched.into_iter().for_each(|group| self.shares.partition_touched(group));
+        self.shares.run(&mut self.context);
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.context.node
+    }
+}

@@ -1,0 +1,130 @@
+//! Requests high watermarks from leaders on other nodes. A consumer group's lag is computed on its
+//! coordinator's node, which may have no replica of the partitions that the group reads.
+//!
+//! Runs on shard 0 for the admin endpoint, and does no I/O. One query from the admin endpoint results in one
+//! request per partition. The request is the same one that a share group's coordinator sends
+//! ([`Operation::End`]). Leaders address their responses to the metadata Raft group, so the responses reach
+//! this shard.
+//!
+//! Invariants: a query is answered within [`WAIT_MS`], with the results known by then. Each query has at most
+//! [`UNDER_WAY_MAX`] requests in flight per node. The requests therefore do not crowd Raft frames out of a
+//! peer connection, and an unresponsive node does not delay the requests to other nodes.
+
+use std::collections::BTreeMap;
+
+use chronik_core_coordinator::share::{Operation, ShareKey, ShareMessage};
+use chronik_net_codec::peer_protocol::GROUPS_FROM;
+use chronik_net_codec::{ErrorCode, Uuid};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
+
+use super::Timer;
+use super::context::ShardContext;
+use super::message::{Call, PeerMessage, Reply};
+
+/// Maximum time that a query waits for an unresponsive leader.
+const WAIT_MS: u64 = 500;
+/// Maximum number of unanswered requests per query and node.
+const UNDER_WAY_MAX: usize = 64;
+/// Maximum number of concurrent queries.
+const QUERIES_MAX: usize = 64;
+
+/// The queries of one shard.
+#[derive(Default)]
+pub(super) struct WatermarkQueries {
+    last_number: u32,
+    open: BTreeMap<u32, Query>,
+}
+
+struct Query {
+    call: Call,
+    number: u32,
+    ends_ms: u64,
+    /// The high watermarks received so far, in request order.
+    found: Vec<Option<KafkaOffset>>,
+    /// Requests not yet sent, by leader node.
+    unsent: BTreeMap<NodeId, Vec<Question>>,
+    /// Requests in flight, by the partition's index in the query.
+    under_way: BTreeMap<u32, ShareKey>,
+}
+
+struct Question {
+    place: u32,
+    group: RaftGroupId,
+    key: ShareKey,
+}
+
+impl WatermarkQueries {
+    /// Starts a query for these partitions, each given by topic id and partition index.
+    pub(super) fn request(&mut self, context: &mut ShardContext, call: Call, partitions: &[(Uuid, i32)]) {
+        if self.open.len() >= QUERIES_MAX {
+            return context.reply(call, Reply::Unavailable);
+        }
+        self.last_number = self.last_number.wrapping_add(1);
+        let mut query = Query {
+            call,
+            number: self.last_number,
+            ends_ms: context.now.mono_ms + WAIT_MS,
+            found: vec![None; partitions.len()],
+            unsent: BTreeMap::new(),
+            under_way: BTreeMap::new(),
+        };
+        for (place, &(topic_id, partition)) in (0..).zip(partitions) {
+            let Some(view) = context.snapshot.partition(&topic_id, partition) else { continue };
+            let answers =
+                |node: &NodeId| context.nodes_up.contains(node) && !context.is_older_than(*node, GROUPS_FROM);
+            if let Some(node) = view.leader.map(|leader| leader.node).filter(answers) {
+                let key = ShareKey { topic_id, partition, ..ShareKey::default() };
+                query.unsent.entry(node).or_default().push(Question { place, group: view.group, key });
+            }
+        }
+        for node in query.unsent.keys().copied().collect::<Vec<_>>() {
+            query.ask(context, node, UNDER_WAY_MAX);
+        }
+        if query.under_way.is_empty() {
+            return context.reply(call, Reply::Watermarks(query.found));
+        }
+        context.set_timer(query.ends_ms, Timer::Watermarks(query.number));
+        self.open.insert(query.number, query);
+    }
+
+    /// Handles one response from a node, and sends that node the next request.
+    pub(super) fn answered(&mut self, context: &mut ShardContext, from: NodeId, answer: &ShareMessage) {
+        let (number, place) = ((answer.number >> 32) as u32, answer.number as u32);
+        // Query numbers restart when this node restarts. A late response to the previous process may
+        // therefore have the same number but be about another partition, so compare the key too.
+        let is_awaited = |query: &&mut Query| query.under_way.get(&place) == Some(&answer.key);
+        let Some(query) = self.open.get_mut(&number).filter(is_awaited) else { return };
+        query.under_way.remove(&place);
+        query.found[place as usize] =
+            (answer.code() == ErrorCode::None).then_some(KafkaOffset(answer.end_offset));
+        query.ask(context, from, 1);
+        if query.under_way.is_empty() {
+            self.finish(context, number);
+        }
+    }
+
+    /// Replies to a query with the results received so far.
+    pub(super) fn finish(&mut self, context: &mut ShardContext, number: u32) {
+        let Some(query) = self.open.remove(&number) else { return };
+        context.timers.remove(&(query.ends_ms, Timer::Watermarks(number)));
+        context.reply(query.call, Reply::Watermarks(query.found));
+    }
+}
+
+impl Query {
+    /// Sends up to `count` of the unsent requests for a node.
+    fn ask(&mut self, context: &mut ShardContext, node: NodeId, count: usize) {
+        let Some(unsent) = self.unsent.get_mut(&node) else { return };
+        for Question { place, group, key } in unsent.drain(unsent.len().saturating_sub(count)..) {
+            self.under_way.insert(place, key.clone());
+            let message = ShareMessage {
+                asker: RaftGroupId::METADATA.0.cast_signed(),
+                number: (i64::from(self.number) << 32) | i64::from(place),
+                operation: Operation::End,
+                key,
+                ..ShareMessage::default()
+            };
+            context.tell(node, PeerMessage::Share { group, message });
+        }
+    }
+}
