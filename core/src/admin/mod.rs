@@ -39,7 +39,6 @@ mod raft_metrics;
 mod request;
 mod security_metrics;
 mod shares;
-pub mod signpost;
 mod status;
 mod transactions;
 

@@ -10,6 +10,10 @@ use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
 use chronik_net::codec::tags;
+use chronik_net_client::client::{Client, Deadline};
+use chronik_net_client::error::error_name;
+use chronik_net_client::error::said;
+use chronik_net_client::requests::topic_name;
 use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
@@ -18,17 +22,16 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, AlterPartitionReassignmentsRequest,
-    AlterPartitionReassignmentsResponse, BrokerId, ElectLeadersRequest, ElectLeadersResponse, TopicName,
+    AlterPartitionReassignmentsResponse, BrokerId, ElectLeadersRequest, ElectLeadersResponse,
     UnregisterBrokerRequest, UnregisterBrokerResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
 
-use super::client::{Client, Deadline};
 use super::layout::Layout;
 use super::plan::{self, Move};
 use super::view::{Partition, View};
-use super::{Failure, Outcome, error_name};
+use super::{Failure, Outcome};
 
 /// Number of partitions reassigned concurrently: enough to keep the disks busy without starving clients.
 const MOVES_AT_ONCE: usize = 50;
@@ -414,32 +417,6 @@ impl Change {
             false => Err(Failure::Refused(said(code, message))),
         }
     }
-}
-
-/// Formats an error as its name, followed by the broker's message if there is one.
-pub(crate) fn said(code: i16, message: Option<&StrBytes>) -> String {
-    use ResponseError::{
-        ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed,
-        TransactionalIdAuthorizationFailed,
-    };
-    let name = error_name(code);
-    match (message.filter(|message| !message.is_empty()), ResponseError::try_from_code(code)) {
-        (Some(message), _) => format!("{name}: {}", message.as_str()),
-        (
-            None,
-            Some(
-                ClusterAuthorizationFailed
-                | GroupAuthorizationFailed
-                | TopicAuthorizationFailed
-                | TransactionalIdAuthorizationFailed,
-            ),
-        ) => format!("{name}: no ACL allows this operation for this user"),
-        (None, _) => name,
-    }
-}
-
-pub(crate) fn topic_name(name: &str) -> TopicName {
-    TopicName(StrBytes::from_string(name.to_owned()))
 }
 
 fn known(view: &View, node: i32) -> Result<(), Failure> {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use chronik_net::codec::ApiKey;
 use chronik_net::codec::tags;
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
 use chronik_wal::identity::shard_of;
 use chronik_wal::types::RaftGroupId;
 use kafka_protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
-use super::access::Access;
-use super::client::Client;
 use super::view::{Partition, View};
 
 /// The distribution of partitions over the shards of each node.

@@ -4,10 +4,7 @@
 //! Kafka's tools can do whatever these commands do. Runs on the main thread; no shard is involved.
 //!
 //! ```text
-//! access.rs   cluster address and credentials, from the command line and Kafka client properties
-//! transport.rs, login.rs   client-side TLS and SASL; probe.rs diagnoses why a listener disconnected
-//! connection.rs   one connection to one node
-//! client.rs   one request at a time, to any reachable node
+//! access.rs   connection settings, from the command line and Kafka client properties
 //! view.rs     the state that the cluster reports, as plain data
 //! layout.rs   the shards of each node, and the partitions on them
 //! plan/       plans replica and leader moves (pure)
@@ -20,29 +17,23 @@
 
 pub(crate) mod access;
 pub(crate) mod change;
-pub(crate) mod client;
-pub(crate) mod connection;
 mod layout;
-mod login;
 pub mod plan;
-mod probe;
 pub mod recover;
 mod status;
 #[cfg(test)]
 pub(crate) mod tests;
-pub(crate) mod transport;
 pub mod view;
 mod waiting;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use chronik_net::codec::ErrorCode;
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
 use chronik_text::terminal::{printable, printable_json, printable_lines};
 use serde_json::{Value, json};
 
-use self::access::Access;
-use self::client::Client;
 use self::layout::Layout;
 use self::view::View;
 use crate::config::cli::{ClusterArgs, ClusterCommand};
@@ -68,6 +59,21 @@ pub enum Failure {
     Output(#[from] io::Error),
 }
 
+impl From<chronik_net_client::Error> for Failure {
+    fn from(error: chronik_net_client::Error) -> Self {
+        use chronik_net_client::Error;
+        match error {
+            Error::Unreachable(last) => Self::Unreachable(last),
+            Error::Refused(why) => Self::Refused(why),
+            Error::NotInTime(why) => Self::NotInTime(why),
+            Error::UnreadableBatch { partition, .. } => {
+                Self::Refused(format!("{error}; skip it with --partition {partition} --from OFFSET"))
+            }
+            Error::Callback(error) => Self::Output(error),
+        }
+    }
+}
+
 impl Failure {
     fn exit_code(&self) -> u8 {
         match self {
@@ -75,11 +81,6 @@ impl Failure {
             _ => 1,
         }
     }
-}
-
-/// Returns Kafka's name for an error code.
-pub(crate) fn error_name(code: i16) -> String {
-    ErrorCode::from_code(code).map_or_else(|| format!("error {code}"), |known| known.name().to_owned())
 }
 
 /// The result of a completed command.
@@ -148,7 +149,7 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
     if let ClusterCommand::Recover(recover) = &args.command {
         return recover::command(recover);
     }
-    let access = Access::of(&args.client)?;
+    let access = access::of(&args.client)?;
     let mut client = Client::new(&access);
     let view = match View::read(&mut client) {
         Err(Failure::Unreachable(last)) => return not_open(args, &access, last),

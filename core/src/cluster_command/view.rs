@@ -7,17 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_net::codec::ApiKey;
 use chronik_net::codec::tags;
+use chronik_net_client::client::Client;
+use chronik_net_client::error::error_name;
+pub use chronik_net_client::requests::all_topics;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest, DescribeQuorumResponse,
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, MetadataRequest, MetadataResponse,
-    TopicName,
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, MetadataResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::Failure;
-use super::client::Client;
 use crate::metadata::names::CLUSTER_METADATA;
 
 /// The message for a user who may not describe the cluster.
@@ -207,7 +208,7 @@ impl View {
     fn note_quorum(&mut self, quorum: &DescribeQuorumResponse) {
         if quorum.error_code != 0 && quorum.topics.is_empty() {
             self.is_denied = quorum.error_code == ResponseError::ClusterAuthorizationFailed.code();
-            self.quorum_error = Some(super::error_name(quorum.error_code));
+            self.quorum_error = Some(error_name(quorum.error_code));
             return;
         }
         let Some(row) = quorum.topics.first().and_then(|topic| topic.partitions.first()) else {
@@ -219,7 +220,7 @@ impl View {
             let message =
                 row.error_message.as_ref().or(quorum.error_message.as_ref()).map(ToString::to_string);
             let message = message.filter(|message| !message.is_empty());
-            self.quorum_error = Some(message.unwrap_or_else(|| super::error_name(code)));
+            self.quorum_error = Some(message.unwrap_or_else(|| error_name(code)));
             return;
         }
         self.controller = Some(row.leader_id.0);
@@ -294,12 +295,6 @@ impl View {
         let holds = self.partitions.iter().filter(|partition| partition.target().contains(&node)).count();
         (leads, holds)
     }
-}
-
-/// Returns a Metadata request for all topics.
-#[must_use]
-pub fn all_topics() -> MetadataRequest {
-    MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false)
 }
 
 fn quorum_request() -> DescribeQuorumRequest {

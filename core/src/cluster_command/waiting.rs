@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use chronik_net_client::access::Access;
+use chronik_net_client::signpost::admin_of;
+use chronik_net_client::transport::{Transport, host_of};
 use chronik_security::client::ClientLogin;
 use serde_json::Value;
-
-use super::access::Access;
-use super::transport::{Transport, host_of};
-use crate::admin::signpost::admin_of;
 
 /// Timeout for the admin endpoint, which responds within about a second even if a shard does not reply.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use chronik_net_client::place::Place;
 use chronik_text::path::expand_home;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
 
-use super::place::Place;
 use super::text::{header, key_value, unescape};
 use crate::config::cli::ClientArgs;
 

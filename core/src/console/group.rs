@@ -5,6 +5,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::coordinator::{Coordinator, TopicPartition, group_id};
+use chronik_net_client::error::said;
+use chronik_net_client::modern_group::SHARE;
+use chronik_net_client::offsets::{extents, extents_within, resolve};
+use chronik_net_client::place::Place;
 use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
@@ -15,13 +21,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use serde_json::{Value, json};
 
-use super::brokers::Brokers;
-use super::coordinator::{Coordinator, TopicPartition, group_id};
 use super::group_view::{described, listed};
-use super::modern_group::SHARE;
-use super::offsets::{extents, extents_within, resolve};
-use super::place::Place;
-use crate::cluster_command::change::{progress, said};
+use crate::cluster_command::access;
+use crate::cluster_command::change::progress;
 use crate::cluster_command::{Failure, Outcome, table, tell};
 use crate::console::args::{GroupArgs, GroupCommand};
 
@@ -37,7 +39,7 @@ pub fn run(args: &GroupArgs) -> ExitCode {
 }
 
 fn carry_out(args: &GroupArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(&args.client)?;
+    let mut brokers = Brokers::new(access::of(&args.client)?);
     match &args.command {
         GroupCommand::List => list(&mut brokers),
         GroupCommand::Describe { group } => describe(&mut brokers, group),
@@ -83,7 +85,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
             // The end offsets are unknown if the topic has been deleted in the meantime, or if its partitions
             // have no leader.
             let extents = match extents_within(brokers, &topic, &partitions, Duration::ZERO) {
-                Err(Failure::Refused(_)) => continue,
+                Err(chronik_net_client::Error::Refused(_)) => continue,
                 other => other?,
             };
             ends.extend(extents.into_iter().map(|(index, extent)| ((topic.clone(), index), extent.end)));

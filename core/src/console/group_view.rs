@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Buf;
+use chronik_net_client::coordinator::TopicPartition;
 use chronik_text::terminal::printable;
 use kafka_protocol::messages::ConsumerProtocolAssignment;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
@@ -10,7 +11,6 @@ use kafka_protocol::messages::list_groups_response::ListedGroup;
 use kafka_protocol::protocol::Decodable;
 use serde_json::{Value, json};
 
-use super::coordinator::TopicPartition;
 use crate::cluster_command::{Outcome, table};
 
 /// `group list`.
@@ -102,11 +102,11 @@ fn readers(members: &[DescribedGroupMember]) -> BTreeMap<TopicPartition, &Descri
 #[cfg(test)]
 mod tests {
     use bytes::{BufMut, BytesMut};
+    use chronik_net_client::requests::topic_name;
     use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition as Assigned;
     use kafka_protocol::protocol::{Encodable, StrBytes};
 
     use super::*;
-    use crate::cluster_command::change::topic_name;
 
     #[test]
     fn a_group_is_described_with_its_lag_and_its_readers() {

@@ -3,6 +3,11 @@
 use std::process::ExitCode;
 
 use chronik_net::codec::ApiKey;
+use chronik_net_client::access::Access;
+use chronik_net_client::brokers::{Brokers, PAUSE};
+use chronik_net_client::client::Client;
+use chronik_net_client::error::said;
+use chronik_net_client::requests::topic_name;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -16,11 +21,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use serde_json::{Value, json};
 
-use super::brokers::{Brokers, PAUSE};
 use super::topic_view::{TOPIC_RESOURCE, describe, list};
-use crate::cluster_command::access::Access;
-use crate::cluster_command::change::{Change, progress, said, topic_name};
-use crate::cluster_command::client::Client;
+use crate::cluster_command::access;
+use crate::cluster_command::change::{Change, progress};
 use crate::cluster_command::{Failure, Outcome, tell};
 use crate::console::args::{TopicArgs, TopicCommand};
 
@@ -41,7 +44,7 @@ pub fn run(args: &TopicArgs) -> ExitCode {
 }
 
 fn carry_out(args: &TopicArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(&args.client)?;
+    let mut brokers = Brokers::new(access::of(&args.client)?);
     match &args.command {
         TopicCommand::Create { topic, partitions, replicas, config: configs, if_not_exists } => {
             let config = |(name, value): &(String, String)| {
@@ -54,7 +57,7 @@ fn carry_out(args: &TopicArgs) -> Result<Outcome, Failure> {
                 .with_configs(configs.iter().map(config).collect());
             create(&mut brokers, topic, new, *if_not_exists)
         }
-        TopicCommand::List { internal } => list(&mut brokers, *internal),
+        TopicCommand::List { internal } => list(&mut brokers, *internal, &access::flags(&args.client)),
         TopicCommand::Describe { topic } => describe(&mut brokers, topic),
         TopicCommand::Alter { topic, partitions, replicas, config, reset, timeout } => {
             brokers.leaders(topic)?;

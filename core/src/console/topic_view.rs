@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronik_net::codec::ApiKey;
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::error::said;
+use chronik_net_client::offsets::{Extent, extents_within};
 use chronik_text::terminal::printable;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 use serde_json::{Value, json};
 
-use super::brokers::Brokers;
-use super::offsets::{Extent, extents_within};
-use crate::cluster_command::change::{progress, said};
+use crate::cluster_command::change::progress;
 use crate::cluster_command::view::{Partition, View};
 use crate::cluster_command::{Failure, Outcome, table};
 
@@ -22,11 +23,10 @@ pub(super) const TOPIC_RESOURCE: i8 = 2;
 const SET_ON_TOPIC: i8 = 1;
 
 /// `topic list`.
-pub(super) fn list(brokers: &mut Brokers, internal: bool) -> Result<Outcome, Failure> {
+pub(super) fn list(brokers: &mut Brokers, internal: bool, flags: &str) -> Result<Outcome, Failure> {
     let view = View::read(&mut brokers.client)?;
     let outcome = listed(&view, internal);
     if outcome.text.is_empty() {
-        let flags = brokers.access.flags();
         progress(&format!("there is no topic yet; create one with: chronik-server topic create NAME{flags}"));
     }
     Ok(outcome)
@@ -75,7 +75,7 @@ pub(super) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
             // The list of all topics omits those that the user may not describe. A request by name returns
             // the authorization error.
             brokers.leaders(topic)?;
-            return Err(brokers.unknown(topic)?);
+            return Err(brokers.unknown(topic)?.into());
         }
         let configs = configs(brokers, topic)?;
         // The offsets of a partition without a leader cannot be queried.

@@ -5,6 +5,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use chronik_net::codec::ApiKey;
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
+use chronik_net_client::error::said;
 use chronik_security::client::PemSource;
 use chronik_security::sasl::{Mechanism, random_text, salted_password};
 use chronik_text::terminal::printable;
@@ -24,9 +27,8 @@ use serde_json::{Value, json};
 use super::args::{PasswordArgs, UserArgs, UserCommand};
 use super::properties::WayIn;
 use super::{acl, files, password};
-use crate::cluster_command::access::Access;
-use crate::cluster_command::change::{progress, said};
-use crate::cluster_command::client::Client;
+use crate::cluster_command::access;
+use crate::cluster_command::change::progress;
 use crate::cluster_command::{Failure, Outcome, table, tell};
 
 /// SCRAM iteration count: twice that of Kafka's tools, and still fast enough for authentication.
@@ -45,7 +47,7 @@ pub fn run(args: &UserArgs) -> ExitCode {
 }
 
 pub(super) fn carry_out(args: &UserArgs) -> Result<Outcome, Failure> {
-    let access = Access::of(&args.client)?;
+    let access = access::of(&args.client)?;
     let mut client = Client::new(&access);
     match &args.command {
         UserCommand::Add { name, mechanism, password } => {
@@ -67,7 +69,9 @@ pub(super) fn carry_out(args: &UserArgs) -> Result<Outcome, Failure> {
                 (false, false) => store(&mut client, &access, name, mechanism, password, CHANGED),
             }
         }
-        UserCommand::Delete { name, mechanism } => delete(&mut client, name, mechanism, access.flags()),
+        UserCommand::Delete { name, mechanism } => {
+            delete(&mut client, name, mechanism, &access::flags(&args.client))
+        }
         UserCommand::List => Ok(listed(&describe(&mut client, None)?)),
     }
 }

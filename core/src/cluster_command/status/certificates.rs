@@ -1,13 +1,13 @@
 //! Checks the expiry of the certificates that the nodes present, for `cluster health`.
 
 use chronik_net::rt::clock;
+use chronik_net_client::access::Access;
+use chronik_net_client::connection::connect;
+use chronik_net_client::transport::{Transport, host_of};
 use chronik_security::tls::expires_at_s;
 
 use super::Answers;
 use crate::admin::certificates::warning;
-use crate::cluster_command::access::Access;
-use crate::cluster_command::connection::connect;
-use crate::cluster_command::transport::{Transport, host_of};
 use crate::cluster_command::view::View;
 
 /// Returns a warning for each responding node whose certificate expires soon. Empty for plaintext listeners.

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use chronik_net::codec::ApiKey;
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
 use chronik_text::terminal::printable;
 use kafka_protocol::messages::MetadataResponse;
 use serde_json::{Value, json};
 
-use super::access::Access;
-use super::client::Client;
 use super::layout::{Layout, ShardUse};
 use super::view::{DENIED, Node, Partition, View, all_topics};
 use super::{Outcome, table};

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use chronik_net::codec::ApiKey;
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::listed;
-use crate::cluster_command::access::Access;
-use crate::cluster_command::client::Client;
 use crate::cluster_command::view::View;
 use crate::config::tables::{broker_synonyms, topic_configs};
 

@@ -147,7 +147,8 @@ fn a_long_list_is_cut() {
 
 #[test]
 fn certificate_that_expires_soon_is_noted() {
-    use crate::cluster_command::access::Access;
+    use chronik_net_client::access::Access;
+
     use crate::cluster_command::tests::node::{Demands, Node, encoded};
     // The node's certificate is valid for five days.
     let demands = Demands::new(chronik_security::client::Protocol::Ssl);

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use chronik_net::codec::ApiKey;
+use chronik_net_client::Error;
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
 use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
 use chronik_security::tls::{Authority, ClientAuth};
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 
 use self::node::{Demands, Node, USER, encoded};
-use super::Failure;
-use super::access::Access;
-use super::client::Client;
 
 const SCRAM: &str = "sasl.mechanism=SCRAM-SHA-512\nsasl.username=admin\nsasl.password=hunter2\n";
 
@@ -36,7 +36,7 @@ fn client(node: &Node, properties: &str) -> Client {
     }
 }
 
-fn ask(client: &mut Client) -> Result<MetadataResponse, Failure> {
+fn ask(client: &mut Client) -> Result<MetadataResponse, Error> {
     client.ask(ApiKey::Metadata, &MetadataRequest::default())
 }
 
@@ -46,7 +46,7 @@ fn refusal(node: &Node, properties: &str) -> String {
     let Err(failure) = ask(&mut client(node, properties)) else {
         panic!("unexpectedly accepted with {properties}")
     };
-    assert!(matches!(failure, Failure::Refused(_)), "{failure:?}");
+    assert!(matches!(failure, Error::Refused(_)), "{failure:?}");
     let text = failure.to_string();
     let why = text.strip_prefix(&format!("{}: ", node.address)).unwrap_or_else(|| panic!("{text}"));
     assert!(!why.contains('\n') && !why.contains(USER.1), "{why}");
@@ -93,9 +93,9 @@ fn authentication_errors_name_the_mechanism() {
 fn tls_mismatch_is_diagnosed() {
     let (secured, plain) = (start(Protocol::SaslSsl), start(Protocol::Plaintext));
     let tls = refusal(&secured, "");
-    assert!(tls.starts_with("the listener uses TLS, but this command uses plaintext"), "{tls}");
+    assert!(tls.starts_with("the listener uses TLS, but this client uses plaintext"), "{tls}");
     let text = refusal(&plain, &format!("security.protocol=SASL_SSL\n{}{SCRAM}", secured.trust()));
-    assert!(text.starts_with("the listener uses plaintext, but this command uses TLS"), "{text}");
+    assert!(text.starts_with("the listener uses plaintext, but this client uses TLS"), "{text}");
 }
 
 #[test]
@@ -146,5 +146,5 @@ fn expiring_session_is_renewed_on_the_same_connection() {
 #[test]
 fn closed_port_is_unreachable_rather_than_refused() {
     let failure = ask(&mut Client::new(&Access::plain("127.0.0.1:1"))).unwrap_err();
-    assert!(matches!(failure, Failure::Unreachable(_)), "{failure:?}");
+    assert!(matches!(failure, Error::Unreachable(_)), "{failure:?}");
 }

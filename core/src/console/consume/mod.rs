@@ -5,8 +5,6 @@
 //! committed only for records that have been written out.
 
 mod format;
-mod member;
-mod read;
 
 use std::io::{self, BufWriter, Write};
 use std::ops::ControlFlow;
@@ -20,11 +18,14 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 pub use self::format::Format;
-use self::member::Member;
-use self::read::{Position, Reader};
-use super::brokers::Brokers;
-use super::offsets::{extents, resolve};
-use super::place::Place;
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::member::Member;
+use chronik_net_client::offsets::{extents, resolve};
+use chronik_net_client::place::Place;
+use chronik_net_client::read::{Position, Reader};
+
+use crate::cluster_command::access;
+use crate::cluster_command::change::progress;
 use crate::cluster_command::{Failure, Outcome, tell, unless_closed};
 use crate::console::args::ConsumeArgs;
 
@@ -38,7 +39,7 @@ const OUTPUT_BYTES: usize = 64 << 10;
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ConsumeArgs) -> ExitCode {
-    let outcome = Brokers::new(&args.client).and_then(|mut brokers| match &args.group {
+    let outcome = access::of(&args.client).map(Brokers::new).and_then(|mut brokers| match &args.group {
         None => alone(&mut brokers, args),
         Some(group) => with_group(&mut brokers, args, group),
     });
@@ -47,6 +48,11 @@ pub fn run(args: &ConsumeArgs) -> ExitCode {
         // Standard output is reserved for records, so errors go to standard error even with --json.
         Err(failure) => tell(false, Err::<Outcome, _>(failure)),
     }
+}
+
+fn warn_deleted(topic: &str, partition: i32, offsets: std::ops::Range<i64>) {
+    let (first, last) = (offsets.start, offsets.end - 1);
+    progress(&format!("{topic}-{partition}: offsets {first} to {last} were deleted before they were read"));
 }
 
 fn alone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
@@ -63,7 +69,8 @@ fn alone(brokers: &mut Brokers, args: &ConsumeArgs) -> Result<(), Failure> {
         false => args.partition.clone(),
     };
     let place = args.from.unwrap_or(if args.until_end { Place::Beginning } else { Place::End });
-    let mut reader = Reader::new(&args.topic, positions(brokers, args, &partitions, place)?);
+    let mut reader =
+        Reader::new(&args.topic, positions(brokers, args, &partitions, place)?, Box::new(warn_deleted));
     let mut printer = Printer::new(args);
     while !reader.is_done() && printer.round(brokers, &mut reader)? {}
     Ok(())
@@ -76,7 +83,7 @@ fn with_group(brokers: &mut Brokers, args: &ConsumeArgs, group: &str) -> Result<
     let is_stopped = stop_flag()?;
     let mut member = Member::new(group, &args.topic);
     let mut printer = Printer::new(args);
-    let mut reader = Reader::new(&args.topic, Vec::new());
+    let mut reader = Reader::new(&args.topic, Vec::new(), Box::new(warn_deleted));
     let mut is_member = false;
     let mut last_commit = Instant::now();
     let mut written: Vec<Position> = Vec::new();
@@ -203,7 +210,7 @@ impl<'a> Printer<'a> {
         }
         self.is_flushed = false;
         let printed = reader.fetch(brokers, WAIT, &mut |partition, record| self.print(partition, record));
-        let flushed = printed.and_then(|has_records| {
+        let flushed = printed.map_err(Failure::from).and_then(|has_records| {
             self.out.flush()?;
             self.is_flushed = true;
             Ok(has_records)

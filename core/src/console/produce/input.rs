@@ -12,6 +12,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use chronik_net::codec::FRAME_BYTES_MAX_DEFAULT;
+use chronik_net_client::send::Record;
 use chronik_text::file::{UTF8_MARK, Utf16};
 
 use super::json::from_json;
@@ -154,15 +155,6 @@ impl<R: Read> Cutter<R> {
         };
         Ok(Some(Line { number: self.number, bytes }))
     }
-}
-
-/// A record to be stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Record {
-    pub(super) timestamp: i64,
-    pub(super) key: Option<Bytes>,
-    pub(super) value: Option<Bytes>,
-    pub(super) headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
 /// The settings for parsing a line into a record.

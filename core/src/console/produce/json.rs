@@ -6,11 +6,10 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use chronik_net_client::send::Record;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
-
-use super::input::Record;
 
 /// Fields that `consume --json` prints and that are ignored for a new record.
 const ORIGIN: [&str; 3] = ["topic", "partition", "offset"];

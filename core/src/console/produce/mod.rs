@@ -5,19 +5,19 @@
 
 mod input;
 mod json;
-mod send;
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::send::{Outgoing, Sender, Unsent};
 use chronik_wal::compress::Compression;
 use serde_json::{Value, json};
 
 use self::input::{Layout, Line, read_ahead};
-use self::send::{Outgoing, Sender, Unsent};
-use super::brokers::Brokers;
+use crate::cluster_command::access;
 use crate::cluster_command::change::progress;
 use crate::cluster_command::{Failure, Outcome, tell};
 use crate::console::args::{Codec, ProduceArgs};
@@ -32,7 +32,7 @@ pub fn run(args: &ProduceArgs) -> ExitCode {
 }
 
 fn carry_out(args: &ProduceArgs) -> Result<Outcome, Failure> {
-    let mut brokers = Brokers::new(&args.client)?;
+    let mut brokers = Brokers::new(access::of(&args.client)?);
     let partitions = brokers.leaders(&args.topic)?.len();
     if let Some(partition) = args.partition.filter(|partition| *partition as usize >= partitions) {
         let last = partitions.saturating_sub(1);

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use chronik_net::codec::ApiKey;
+use chronik_net_client::client::Client;
+use chronik_net_client::error::said;
 use chronik_security::acl::{Binding, Filter, PatternFilter};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -16,9 +18,8 @@ use kafka_protocol::protocol::StrBytes;
 use serde_json::json;
 
 use super::args::{AclArgs, AclCommand};
-use crate::cluster_command::access::Access;
-use crate::cluster_command::change::{progress, said};
-use crate::cluster_command::client::Client;
+use crate::cluster_command::access;
+use crate::cluster_command::change::progress;
 use crate::cluster_command::{Failure, Outcome, table, tell};
 
 /// Runs one command.
@@ -31,11 +32,11 @@ pub(super) fn carry_out(args: &AclArgs) -> Result<Outcome, Failure> {
     match &args.command {
         AclCommand::Add(rule) => {
             let bindings = rules::bindings(rule).map_err(Failure::Refused)?;
-            add(&mut Client::new(&Access::of(&args.client)?), &bindings)
+            add(&mut Client::new(&access::of(&args.client)?), &bindings)
         }
         AclCommand::List { principal, resources } => {
             let filters = rules::listing(principal, resources);
-            let bindings = find(&mut Client::new(&Access::of(&args.client)?), &filters)?;
+            let bindings = find(&mut Client::new(&access::of(&args.client)?), &filters)?;
             if bindings.is_empty() {
                 progress("there is no matching ACL");
             }
@@ -44,7 +45,7 @@ pub(super) fn carry_out(args: &AclArgs) -> Result<Outcome, Failure> {
         }
         AclCommand::Delete { principal, rule } => {
             let filters = rules::filters(principal, rule).map_err(Failure::Refused)?;
-            delete(&mut Client::new(&Access::of(&args.client)?), &filters)
+            delete(&mut Client::new(&access::of(&args.client)?), &filters)
         }
     }
 }

@@ -5,16 +5,17 @@ use std::io;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use chronik_net::codec::ApiKey;
+use chronik_net_codec::ApiKey;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, ListOffsetsResponse};
 
-use super::brokers::{Brokers, PAUSE};
-use super::place::Place;
-use crate::cluster_command::Failure;
-use crate::cluster_command::change::{said, topic_name};
-use crate::cluster_command::transport::is_denied;
+use crate::Error;
+use crate::brokers::{Brokers, PAUSE};
+use crate::error::said;
+use crate::place::Place;
+use crate::requests::topic_name;
+use crate::transport::is_denied;
 
 /// The timestamp that requests the end offset.
 const LATEST: i64 = -1;
@@ -25,31 +26,33 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The offset range of a partition: `start` inclusive, `end` exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Extent {
-    pub(super) start: i64,
-    pub(super) end: i64,
+pub struct Extent {
+    /// The log start offset.
+    pub start: i64,
+    /// The offset after the last record.
+    pub end: i64,
 }
 
 /// Returns the offset ranges of these partitions.
-pub(super) fn extents(
+pub fn extents(
     brokers: &mut Brokers,
     topic: &str,
     partitions: &[i32],
-) -> Result<BTreeMap<i32, Extent>, Failure> {
+) -> Result<BTreeMap<i32, Extent>, Error> {
     let extents = extents_within(brokers, topic, partitions, PATIENCE)?;
     match partitions.iter().find(|index| !extents.contains_key(index)) {
         None => Ok(extents),
-        Some(missing) => Err(Failure::NotInTime(format!("{topic}-{missing} has no reachable leader"))),
+        Some(missing) => Err(Error::NotInTime(format!("{topic}-{missing} has no reachable leader"))),
     }
 }
 
 /// Returns the offset ranges of the partitions whose leaders respond within `patience`.
-pub(super) fn extents_within(
+pub fn extents_within(
     brokers: &mut Brokers,
     topic: &str,
     partitions: &[i32],
     patience: Duration,
-) -> Result<BTreeMap<i32, Extent>, Failure> {
+) -> Result<BTreeMap<i32, Extent>, Error> {
     let starts = ask(brokers, topic, partitions, EARLIEST, patience)?;
     let answered: Vec<i32> = starts.keys().copied().collect();
     let ends = ask(brokers, topic, &answered, LATEST, patience)?;
@@ -61,12 +64,12 @@ pub(super) fn extents_within(
 }
 
 /// Resolves `place` to an offset in each partition, clamped to the partition's range.
-pub(super) fn resolve(
+pub fn resolve(
     brokers: &mut Brokers,
     topic: &str,
     extents: &BTreeMap<i32, Extent>,
     place: Place,
-) -> Result<BTreeMap<i32, i64>, Failure> {
+) -> Result<BTreeMap<i32, i64>, Error> {
     let of_time = match place {
         Place::Time(time) => {
             let partitions: Vec<i32> = extents.keys().copied().collect();
@@ -92,7 +95,7 @@ fn ask(
     partitions: &[i32],
     timestamp: i64,
     patience: Duration,
-) -> Result<BTreeMap<i32, i64>, Failure> {
+) -> Result<BTreeMap<i32, i64>, Error> {
     let begun = Instant::now();
     let mut found = BTreeMap::new();
     loop {
@@ -113,7 +116,7 @@ fn ask(
             let answer: io::Result<ListOffsetsResponse> = brokers.ask(leader, ApiKey::ListOffsets, &request);
             let answer = match answer {
                 Ok(answer) => answer,
-                Err(error) if is_denied(&error) => return Err(Failure::Refused(error.to_string())),
+                Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
                 Err(_) => continue,
             };
             for row in answer.topics.iter().flat_map(|topic| &topic.partitions) {
@@ -124,7 +127,7 @@ fn ask(
                     Some(error) if error.is_retriable() => {}
                     Some(_) => {
                         let why = said(row.error_code, None);
-                        return Err(Failure::Refused(format!("{topic}-{}: {why}", row.partition_index)));
+                        return Err(Error::Refused(format!("{topic}-{}: {why}", row.partition_index)));
                     }
                 }
             }

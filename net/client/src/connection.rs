@@ -6,13 +6,13 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use chronik_net::codec::{ApiKey, FRAME_BYTES_MAX_DEFAULT};
+use chronik_net_codec::{ApiKey, FRAME_BYTES_MAX_DEFAULT};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
-use super::access::Access;
-use super::transport::{Transport, host_of, is_closed};
-use super::{login, probe};
+use crate::access::Access;
+use crate::transport::{Transport, host_of, is_closed};
+use crate::{login, probe};
 
 /// Timeout for establishing a TCP connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ impl Connection {
     }
 
     /// Connects and fetches the supported API versions.
-    pub(super) fn greet(address: &str, access: &Access) -> io::Result<Self> {
+    pub(crate) fn greet(address: &str, access: &Access) -> io::Result<Self> {
         let stream = connect(address)?;
         let transport = Transport::open(stream, host_of(address), access.tls.as_ref())?;
         let mut connection = Self {
@@ -105,12 +105,12 @@ impl Connection {
 
     /// Returns the highest version up to `ours` that the node supports, or `None` if it does not support the
     /// API.
-    pub(super) fn version(&self, api: ApiKey, ours: i16) -> Option<i16> {
+    pub(crate) fn version(&self, api: ApiKey, ours: i16) -> Option<i16> {
         self.versions.get(&api.key()).map(|theirs| ours.min(*theirs))
     }
 
     /// Sends a request with exactly this version.
-    pub(super) fn call<A: Encodable, B: Decodable>(
+    pub(crate) fn call<A: Encodable, B: Decodable>(
         &mut self,
         api: ApiKey,
         version: i16,
@@ -148,7 +148,7 @@ impl Connection {
         if let Transport::Plain(_) = self.transport
             && length[..2] == TLS_ALERT
         {
-            return Err(probe::speaks_tls_only());
+            return Err(probe::speaks_tls_only(&self.access));
         }
         let length = (&length[..]).get_i32();
         let length = usize::try_from(length).ok().filter(|length| *length <= ANSWER_BYTES_MAX);
@@ -163,7 +163,7 @@ impl Connection {
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
 /// Connects to a host, trying each of its addresses in order.
-pub(super) fn connect(address: &str) -> io::Result<TcpStream> {
+pub fn connect(address: &str) -> io::Result<TcpStream> {
     let mut last = io::Error::from(io::ErrorKind::NotFound);
     for address in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {

@@ -9,9 +9,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_net::codec::ApiKey;
-use chronik_wal::compress::{Compression, CompressionLevels};
-use chronik_wal::records::{BatchBuilder, partition_of_key};
+use chronik_net_codec::ApiKey;
+use chronik_wal_format::compress::{Compression, CompressionLevels};
+use chronik_wal_format::records::{BatchBuilder, partition_of_key};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
@@ -19,28 +19,45 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, ProducerId,
 };
 
-use super::input::Record;
-use crate::cluster_command::Failure;
-use crate::cluster_command::change::{said, topic_name};
-use crate::cluster_command::transport::is_denied;
-use crate::console::brokers::{Brokers, PAUSE};
+use crate::Error;
+use crate::brokers::{Brokers, PAUSE};
+use crate::error::said;
+use crate::requests::topic_name;
+use crate::transport::is_denied;
 
 /// Maximum batch size, in bytes: half of a topic's default limit.
 const BATCH_BYTES: usize = 512 << 10;
 /// Timeout of a produce request, in milliseconds.
 const ANSWER_MS: i32 = 30_000;
 
-/// A record and its input line number.
-pub(super) struct Outgoing {
-    pub(super) line: u64,
-    pub(super) record: Record,
+/// A record to be stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// The timestamp, in milliseconds since the Unix epoch.
+    pub timestamp: i64,
+    /// The key, or `None` for a null key.
+    pub key: Option<Bytes>,
+    /// The value, or `None` for a tombstone.
+    pub value: Option<Bytes>,
+    /// The name and value of each header.
+    pub headers: Vec<(Bytes, Option<Bytes>)>,
+}
+
+/// A record, and a number by which the caller identifies it, such as its input line.
+pub struct Outgoing {
+    /// The number by which the caller identifies the record.
+    pub line: u64,
+    /// The record.
+    pub record: Record,
 }
 
 /// A line that is not stored, and why.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unsent {
-    pub(super) line: u64,
-    pub(super) why: String,
+pub struct Unsent {
+    /// The number that the caller gave the record.
+    pub line: u64,
+    /// The reason why the record was not stored.
+    pub why: String,
 }
 
 /// Batches of one partition, the next one first.
@@ -61,7 +78,7 @@ enum Verdict {
 }
 
 /// Sends records to a topic.
-pub(super) struct Sender<'a> {
+pub struct Sender<'a> {
     brokers: &'a mut Brokers,
     topic: String,
     leaders: Vec<Option<i32>>,
@@ -76,13 +93,15 @@ pub(super) struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    pub(super) fn new(
+    /// Creates a producer for `topic` and obtains its producer id. If `only` is given, all records go to that
+    /// partition. `patience` limits the time spent on retries.
+    pub fn new(
         brokers: &'a mut Brokers,
         topic: &str,
         only: Option<i32>,
         codec: Compression,
         patience: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let leaders = brokers.leaders(topic)?;
         let producer = new_producer(brokers)?;
         Ok(Self {
@@ -101,7 +120,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends these records. Returns those that were not stored, and the reason if the command should stop.
-    pub(super) fn store(&mut self, records: Vec<Outgoing>) -> (Vec<Unsent>, Option<String>) {
+    pub fn store(&mut self, records: Vec<Outgoing>) -> (Vec<Unsent>, Option<String>) {
         let mut queues = self.distribute(records);
         let mut unsent = Vec::new();
         let mut since = Instant::now();
@@ -176,7 +195,7 @@ impl<'a> Sender<'a> {
                         let stored = queue.pop_front().map_or(0, |batch| batch.len());
                         let stored = i32::try_from(stored).unwrap_or(i32::MAX);
                         self.sequences[partition] =
-                            chronik_wal::batch::sequence_plus(self.sequences[partition], stored);
+                            chronik_wal_format::batch::sequence_plus(self.sequences[partition], stored);
                     }
                     Verdict::Refused => {
                         let is_one = queue.front().is_some_and(|batch| batch.len() == 1);
@@ -249,7 +268,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Failure> {
+fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(None)
         .with_transaction_timeout_ms(ANSWER_MS)
@@ -263,7 +282,7 @@ fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Failure> {
             Some(error) if error.is_retriable() && begun.elapsed().as_millis() < 30_000 => sleep(PAUSE),
             Some(_) => {
                 let why = said(answer.error_code, None);
-                return Err(Failure::Refused(format!("cannot get a producer id: {why}")));
+                return Err(Error::Refused(format!("cannot get a producer id: {why}")));
             }
         }
     }

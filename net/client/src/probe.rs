@@ -7,13 +7,10 @@ use std::sync::Arc;
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::access::Access;
-use super::connection::{Connection, connect};
-use super::login;
-use super::transport::{Transport, denied, host_of, is_closed, is_denied};
-
-/// Suffix of a suggested fix.
-const WHERE: &str = "in the --command-config file";
+use crate::access::Access;
+use crate::connection::{Connection, connect};
+use crate::login;
+use crate::transport::{Transport, denied, host_of, is_closed, is_denied};
 
 /// Explains an error that occurred at the very start of a connection.
 pub(super) fn why_closed(address: &str, access: &Access, error: io::Error) -> io::Error {
@@ -21,9 +18,10 @@ pub(super) fn why_closed(address: &str, access: &Access, error: io::Error) -> io
         return error;
     }
     match access.tls {
-        None if speaks_tls(address) => speaks_tls_only(),
+        None if speaks_tls(address) => speaks_tls_only(access),
         Some(_) if Connection::greet(address, &access.without_tls()).is_ok() => denied(format!(
-            "the listener uses plaintext, but this command uses TLS: set security.protocol=PLAINTEXT {WHERE}"
+            "the listener uses plaintext, but this client uses TLS: set security.protocol=PLAINTEXT {}",
+            access.hints.settings
         )),
         _ => error,
     }
@@ -41,7 +39,8 @@ pub(super) fn why_refused(address: &str, access: &Access, error: io::Error) -> i
             let protocol = if access.tls.is_some() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
             denied(format!(
                 "the listener requires SASL authentication with {mechanisms}: set \
-                 security.protocol={protocol}, sasl.mechanism and sasl.jaas.config {WHERE}"
+                 security.protocol={protocol}, sasl.mechanism and sasl.jaas.config {}",
+                access.hints.settings
             ))
         }
         _ => error,
@@ -49,10 +48,11 @@ pub(super) fn why_refused(address: &str, access: &Access, error: io::Error) -> i
 }
 
 /// Returns the error for a listener that requires TLS.
-pub(super) fn speaks_tls_only() -> io::Error {
+pub(super) fn speaks_tls_only(access: &Access) -> io::Error {
     denied(format!(
-        "the listener uses TLS, but this command uses plaintext: set security.protocol=SSL (SASL_SSL if the \
-         listener requires SASL) {WHERE}"
+        "the listener uses TLS, but this client uses plaintext: set security.protocol=SSL (SASL_SSL if the \
+         listener requires SASL) {}",
+        access.hints.settings
     ))
 }
 

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use chronik_net::codec::ApiKey;
+use chronik_net_codec::ApiKey;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -15,37 +15,40 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
-use super::brokers::{Brokers, PAUSE};
-use crate::cluster_command::Failure;
-use crate::cluster_command::change::{said, topic_name};
-use crate::cluster_command::transport::is_denied;
+use crate::Error;
+use crate::brokers::{Brokers, PAUSE};
+use crate::error::said;
+use crate::requests::topic_name;
+use crate::transport::is_denied;
 
 /// Maximum time to wait for a group to have a coordinator.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A partition of a topic.
-pub(super) type TopicPartition = (String, i32);
+pub type TopicPartition = (String, i32);
 
 /// A client for one group's coordinator.
-pub(super) struct Coordinator {
-    pub(super) group: GroupId,
+pub struct Coordinator {
+    /// The id of the group.
+    pub group: GroupId,
     node: Option<i32>,
 }
 
 impl Coordinator {
-    pub(super) fn new(group: &str) -> Self {
+    /// Creates a client for this group. It looks up the coordinator on the first request.
+    pub fn new(group: &str) -> Self {
         Self { group: group_id(group), node: None }
     }
 
     /// Sends a request to the coordinator. `code` extracts the response's error code. The request is retried
     /// if the code shows that the node is not the coordinator or is still loading.
-    pub(super) fn ask<A: Encodable + Message, B: Decodable>(
+    pub fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         brokers: &mut Brokers,
         api: ApiKey,
         request: &A,
         code: impl Fn(&B) -> i16,
-    ) -> Result<B, Failure> {
+    ) -> Result<B, Error> {
         let begun = Instant::now();
         loop {
             let why = match self.find(brokers)? {
@@ -58,14 +61,14 @@ impl Coordinator {
                         ) => said(error.code(), None),
                         _ => return Ok(answer),
                     },
-                    Err(error) if is_denied(&error) => return Err(Failure::Refused(error.to_string())),
+                    Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
                     Err(error) => error.to_string(),
                 },
                 Err(why) => why,
             };
             self.node = None;
             if begun.elapsed() >= PATIENCE {
-                return Err(Failure::NotInTime(format!(
+                return Err(Error::NotInTime(format!(
                     "the coordinator of group '{}' does not respond: {why}",
                     self.group.as_str()
                 )));
@@ -75,7 +78,7 @@ impl Coordinator {
     }
 
     /// Returns the coordinator's node id, or the reason why there is currently none.
-    fn find(&mut self, brokers: &mut Brokers) -> Result<Result<i32, String>, Failure> {
+    fn find(&mut self, brokers: &mut Brokers) -> Result<Result<i32, String>, Error> {
         if let Some(node) = self.node {
             return Ok(Ok(node));
         }
@@ -93,13 +96,13 @@ impl Coordinator {
             Some(error) if error.is_retriable() => Ok(Err(said(row.error_code, row.error_message.as_ref()))),
             Some(_) => {
                 let why = said(row.error_code, row.error_message.as_ref());
-                Err(Failure::Refused(format!("group '{}': {why}", self.group.as_str())))
+                Err(Error::Refused(format!("group '{}': {why}", self.group.as_str())))
             }
         }
     }
 
     /// All offsets that the group has committed.
-    pub(super) fn committed(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Failure> {
+    pub fn committed(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Error> {
         let all = OffsetFetchRequestGroup::default()
             .with_group_id(self.group.clone())
             .with_member_epoch(-1)
@@ -109,7 +112,7 @@ impl Coordinator {
         let answer: OffsetFetchResponse = self.ask(brokers, ApiKey::OffsetFetch, &request, code)?;
         let why = code(&answer);
         if why != 0 && why != ResponseError::GroupIdNotFound.code() {
-            return Err(Failure::Refused(format!("group '{}': {}", self.group.as_str(), said(why, None))));
+            return Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), said(why, None))));
         }
         let mut offsets = Vec::new();
         for topic in answer.groups.iter().flat_map(|group| &group.topics) {
@@ -124,12 +127,12 @@ impl Coordinator {
 
     /// Commits offsets with this member id and generation; use ("", −1) for an empty group. Returns the first
     /// error.
-    pub(super) fn commit(
+    pub fn commit(
         &mut self,
         brokers: &mut Brokers,
         (member, generation): (&StrBytes, i32),
         offsets: &[(TopicPartition, i64)],
-    ) -> Result<Option<ResponseError>, Failure> {
+    ) -> Result<Option<ResponseError>, Error> {
         let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
         for ((topic, index), offset) in offsets {
             let row = OffsetCommitRequestPartition::default()
@@ -160,6 +163,7 @@ impl Coordinator {
     }
 }
 
-pub(super) fn group_id(group: &str) -> GroupId {
+/// Converts a group id to the type that requests use.
+pub fn group_id(group: &str) -> GroupId {
     GroupId(StrBytes::from_string(group.to_owned()))
 }

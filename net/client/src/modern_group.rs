@@ -1,29 +1,30 @@
-//! Support for consumer, share and streams groups in the `group` command. These groups are queried through
+//! Requests for consumer, share and streams groups. These groups are queried through
 //! their own APIs, and the results are converted to the form of a classic group.
 
 use bytes::{BufMut, BytesMut};
-use chronik_net::codec::modern::{
+use chronik_net_codec::modern::{
     AlterShareOffsets, AlteredStart, AskedStarts, Assignment, ChangedOffsets, ConsumerMember, DescribeGroups,
     DescribeShareOffsets, Described, DescribedGroup as ModernGroup, DescribedStreamsGroup, GroupStarts, Name,
     NewStart, NewStarts, ShareMember, TopicPartitions, TopicRows,
 };
-use chronik_net::codec::{ApiKey, Fault, Reader, Wire};
+use chronik_net_codec::{ApiKey, Fault, Reader, Wire};
 use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition as Assigned;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::{ConsumerProtocolAssignment, ListGroupsRequest, ListGroupsResponse};
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes, VersionRange};
 
-use super::brokers::Brokers;
-use super::coordinator::{Coordinator, TopicPartition};
-use crate::cluster_command::Failure;
-use crate::cluster_command::change::{said, topic_name};
+use crate::Error;
+use crate::brokers::Brokers;
+use crate::coordinator::{Coordinator, TopicPartition};
+use crate::error::said;
+use crate::requests::topic_name;
 
 /// The protocol type of a share group.
-pub(super) const SHARE: &str = "share";
+pub const SHARE: &str = "share";
 
 /// Adapts one version of a chronik message type to the traits of the general-purpose codec
-/// (`kafka_protocol`), because the commands' connections require those traits.
+/// (`kafka_protocol`), because the client's connections require those traits.
 struct Versioned<T, const VERSION: i16>(T);
 
 impl<T, const VERSION: i16> Message for Versioned<T, VERSION> {
@@ -50,7 +51,7 @@ impl<T: Wire, const VERSION: i16> Decodable for Versioned<T, VERSION> {
 
 impl Coordinator {
     /// Describes the group, if it is a consumer, share or streams group.
-    pub(super) fn modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Failure> {
+    pub fn modern_group(&mut self, brokers: &mut Brokers) -> Result<Option<DescribedGroup>, Error> {
         let all = self.ask(
             brokers,
             ApiKey::ListGroups,
@@ -105,7 +106,7 @@ impl Coordinator {
     }
 
     /// Returns a share group's start offsets, below which all records are processed.
-    pub(super) fn starts(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Failure> {
+    pub fn starts(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Error> {
         let request = DescribeShareOffsets {
             groups: vec![AskedStarts { group_id: self.group.as_str().into(), topics: None }],
         };
@@ -125,11 +126,11 @@ impl Coordinator {
     }
 
     /// Sets a share group's start offsets.
-    pub(super) fn set_starts(
+    pub fn set_starts(
         &mut self,
         brokers: &mut Brokers,
         offsets: &[(TopicPartition, i64)],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let topics = offsets.chunk_by(|one, next| one.0.0 == next.0.0).map(|rows| NewStarts {
             topic_name: rows[0].0.0.as_str().into(),
             partitions: rows
@@ -154,19 +155,19 @@ impl Coordinator {
         api: ApiKey,
         request: &Versioned<impl Wire, VERSION>,
         fault: fn(&G) -> &Fault,
-    ) -> Result<G, Failure> {
+    ) -> Result<G, Error> {
         let code =
             |all: &Versioned<Described<G>, VERSION>| all.0.groups.last().map_or(0, |one| fault(one).code);
         let group = self.ask(brokers, api, request, code)?.0.groups.pop().unwrap_or_default();
         self.check(fault(&group)).map(|()| group)
     }
 
-    fn check(&self, fault: &Fault) -> Result<(), Failure> {
+    fn check(&self, fault: &Fault) -> Result<(), Error> {
         let why = || said(fault.code, fault.message.clone().map(text).as_ref());
         if fault.is_none() {
             Ok(())
         } else {
-            Err(Failure::Refused(format!("group '{}': {}", self.group.as_str(), why())))
+            Err(Error::Refused(format!("group '{}': {}", self.group.as_str(), why())))
         }
     }
 }

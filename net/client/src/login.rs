@@ -4,7 +4,7 @@
 use std::io;
 use std::time::Duration;
 
-use chronik_net::codec::ApiKey;
+use chronik_net_codec::ApiKey;
 use chronik_security::client::ClientLogin;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -12,9 +12,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::connection::Connection;
-use super::error_name;
-use super::transport::{Stranger, denied};
+use crate::connection::Connection;
+use crate::error::error_name;
+use crate::transport::{Stranger, denied};
 
 /// The first SaslHandshake version with which SASL tokens are sent in SaslAuthenticate requests.
 const HANDSHAKE_VERSION: i16 = 1;

@@ -3,24 +3,25 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use chronik_net::codec::ApiKey;
-use chronik_wal::batch::batches;
-use chronik_wal::compress::DecompressCaps;
-use chronik_wal::records::{Record, Records};
+use chronik_net_codec::ApiKey;
+use chronik_wal_format::batch::batches;
+use chronik_wal_format::compress::DecompressCaps;
+use chronik_wal_format::records::{Record, Records};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 
-use crate::cluster_command::Failure;
-use crate::cluster_command::change::{progress, said, topic_name};
-use crate::cluster_command::transport::is_denied;
-use crate::console::brokers::{Brokers, PAUSE};
-use crate::console::offsets::extents;
+use crate::Error;
+use crate::brokers::{Brokers, PAUSE};
+use crate::error::said;
+use crate::offsets::extents;
+use crate::requests::topic_name;
+use crate::transport::is_denied;
 
 /// Maximum size of a fetch response, in bytes. A single larger batch is still returned.
 const ANSWER_BYTES: i32 = 16 << 20;
@@ -33,14 +34,15 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How far a partition has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Position {
-    pub(super) partition: i32,
+pub struct Position {
+    /// The partition number.
+    pub partition: i32,
     /// The offset that is read next.
-    pub(super) next: i64,
+    pub next: i64,
     /// Records below this offset are skipped. Used when `--from` is beyond the partition's current end.
-    pub(super) least: i64,
+    pub least: i64,
     /// The offset at which reading stops (exclusive).
-    pub(super) end: Option<i64>,
+    pub end: Option<i64>,
 }
 
 impl Position {
@@ -50,35 +52,49 @@ impl Position {
 }
 
 /// Callback for each record of a partition. Returns `Break` to stop reading.
-pub(super) type Take<'t> = dyn FnMut(i32, &Record<'_>) -> io::Result<ControlFlow<()>> + 't;
+pub(crate) type Take<'t> = dyn FnMut(i32, &Record<'_>) -> io::Result<ControlFlow<()>> + 't;
+
+/// Callback for the topic, partition and offsets of records that were deleted before they were read.
+pub type OnDeleted = dyn FnMut(&str, i32, Range<i64>) + Send;
 
 /// Reads a topic.
-pub(super) struct Reader {
+pub struct Reader {
     topic: String,
-    pub(super) positions: Vec<Position>,
+    /// The position in each partition that is read.
+    pub positions: Vec<Position>,
     leaders: Vec<Option<i32>>,
     /// The time at which a partition became unreadable, or `None` if all partitions are readable.
     stuck: Option<Instant>,
     is_idle: bool,
+    on_deleted: Box<OnDeleted>,
 }
 
 impl Reader {
-    pub(super) fn new(topic: &str, positions: Vec<Position>) -> Self {
-        Self { topic: topic.to_owned(), positions, leaders: Vec::new(), stuck: None, is_idle: false }
+    /// Creates a reader that starts at these positions.
+    #[must_use]
+    pub fn new(topic: &str, positions: Vec<Position>, on_deleted: Box<OnDeleted>) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            positions,
+            leaders: Vec::new(),
+            stuck: None,
+            is_idle: false,
+            on_deleted,
+        }
     }
 
     /// Whether all requested records have been read.
-    pub(super) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.positions.iter().all(Position::is_done)
     }
 
     /// Fetches once from each leader, waiting up to `wait` in total. Returns whether any records arrived.
-    pub(super) fn fetch(
+    pub fn fetch(
         &mut self,
         brokers: &mut Brokers,
         wait: Duration,
         take: &mut Take<'_>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, Error> {
         let mut by_leader: BTreeMap<i32, Vec<FetchPartition>> = BTreeMap::new();
         let mut trouble = None;
         for position in self.positions.iter().filter(|position| !position.is_done()) {
@@ -114,7 +130,7 @@ impl Reader {
                         }
                     }
                 }
-                Err(error) if is_denied(&error) => return Err(Failure::Refused(error.to_string())),
+                Err(error) if is_denied(&error) => return Err(Error::Refused(error.to_string())),
                 Err(error) => trouble = Some(error.to_string()),
             }
         }
@@ -149,7 +165,7 @@ impl Reader {
     }
 
     /// Refreshes the leaders if some partition could not be read.
-    fn mend(&mut self, brokers: &mut Brokers, trouble: Option<String>) -> Result<(), Failure> {
+    fn mend(&mut self, brokers: &mut Brokers, trouble: Option<String>) -> Result<(), Error> {
         let Some(why) = trouble else {
             self.stuck = None;
             return Ok(());
@@ -157,7 +173,7 @@ impl Reader {
         if !self.leaders.is_empty() {
             let since = *self.stuck.get_or_insert_with(Instant::now);
             if since.elapsed() >= PATIENCE {
-                return Err(Failure::NotInTime(format!("{} cannot be read: {why}", self.topic)));
+                return Err(Error::NotInTime(format!("{} cannot be read: {why}", self.topic)));
             }
             sleep(PAUSE);
         }
@@ -170,7 +186,7 @@ impl Reader {
         brokers: &mut Brokers,
         row: &PartitionData,
         take: &mut Take<'_>,
-    ) -> Result<Taken, Failure> {
+    ) -> Result<Taken, Error> {
         let partition = row.partition_index;
         let Some(position) = self.positions.iter_mut().find(|position| position.partition == partition)
         else {
@@ -182,18 +198,13 @@ impl Reader {
                 let extent = extents(brokers, &self.topic, &[partition])?.get(&partition).copied();
                 let start = extent.map_or(0, |extent| extent.start);
                 if position.next >= start {
-                    return Err(Failure::Refused(format!(
+                    return Err(Error::Refused(format!(
                         "{}-{partition} no longer has offset {}: the topic was re-created, or the partition \
                          lost records",
                         self.topic, position.next
                     )));
                 }
-                progress(&format!(
-                    "{}-{partition}: offsets {} to {} were deleted before they were read",
-                    self.topic,
-                    position.next,
-                    start - 1
-                ));
+                (self.on_deleted)(&self.topic, partition, position.next..start);
                 position.next = start;
                 return Ok(Taken::Nothing);
             }
@@ -203,17 +214,15 @@ impl Reader {
             }
             Some(_) => {
                 let why = said(row.error_code, None);
-                return Err(Failure::Refused(format!("{}-{partition} cannot be read: {why}", self.topic)));
+                return Err(Error::Refused(format!("{}-{partition} cannot be read: {why}", self.topic)));
             }
         }
-        take_records(position, row.records.as_deref().unwrap_or_default(), take).map_err(|error| match error {
-            Broken::Output(error) => error.into(),
-            Broken::Batch(why) => Failure::Refused(format!(
-                "{}-{partition} has an unreadable batch: {why}; skip it with --partition {partition} --from \
-                 OFFSET",
-                self.topic
-            )),
-        })
+        take_records(position, row.records.as_deref().unwrap_or_default(), take).map_err(
+            |error| match error {
+                Broken::Output(error) => Error::Callback(error),
+                Broken::Batch(why) => Error::UnreadableBatch { topic: self.topic.clone(), partition, why },
+            },
+        )
     }
 }
 
@@ -242,7 +251,7 @@ fn take_records(position: &mut Position, bytes: &[u8], take: &mut Take<'_>) -> R
         }
         let at = |why: String| Broken::Batch(format!("at offset {}: {why}", info.base_offset));
         if !info.is_control() {
-            chronik_wal::batch::check_crc(batch).map_err(|error| at(error.to_string()))?;
+            chronik_wal_format::batch::check_crc(batch).map_err(|error| at(error.to_string()))?;
             let records = Records::open(batch, &CAPS).map_err(|error| at(error.to_string()))?;
             for record in &records {
                 let record = record.map_err(|error| at(error.to_string()))?;
@@ -271,9 +280,9 @@ fn take_records(position: &mut Position, bytes: &[u8], take: &mut Take<'_>) -> R
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use chronik_wal::compress::{Compression, CompressionLevels};
-    use chronik_wal::records::BatchBuilder;
-    use chronik_wal::types::KafkaOffset;
+    use chronik_wal_format::compress::{Compression, CompressionLevels};
+    use chronik_wal_format::records::BatchBuilder;
+    use chronik_wal_format::types::KafkaOffset;
 
     use super::*;
 

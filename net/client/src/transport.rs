@@ -10,14 +10,16 @@ use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, StreamOwned};
 
 /// A connection to a node.
-pub(super) enum Transport {
+pub enum Transport {
+    /// A plaintext connection.
     Plain(TcpStream),
+    /// A TLS connection.
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
 impl Transport {
     /// Performs the TLS handshake if `tls` is set. The certificate must be valid for `host`.
-    pub(super) fn open(stream: TcpStream, host: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<Self> {
+    pub fn open(stream: TcpStream, host: &str, tls: Option<&Arc<ClientConfig>>) -> io::Result<Self> {
         let Some(config) = tls else { return Ok(Self::Plain(stream)) };
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| denied(format!("'{host}' is not a valid TLS server name")))?;
@@ -67,13 +69,13 @@ impl Drop for Transport {
 }
 
 /// Returns the host of `HOST:PORT`, without the brackets of an IPv6 address.
-pub(super) fn host_of(address: &str) -> &str {
+pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
 /// Creates an error that retrying on this node cannot fix. [`is_denied`] recognizes it.
-pub(super) fn denied(why: impl Into<String>) -> io::Error {
+pub(crate) fn denied(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why.into())
 }
 
@@ -81,7 +83,7 @@ pub(super) fn denied(why: impl Into<String>) -> io::Error {
 /// attempts would look like password guessing.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Stranger(pub(super) String);
+pub(crate) struct Stranger(pub(crate) String);
 
 impl From<Stranger> for io::Error {
     fn from(stranger: Stranger) -> Self {
@@ -90,7 +92,7 @@ impl From<Stranger> for io::Error {
 }
 
 /// Whether every node would return the same error.
-pub(super) fn is_denied_by_all(error: &io::Error) -> bool {
+pub(crate) fn is_denied_by_all(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<Stranger>())
 }
 
@@ -100,7 +102,7 @@ pub(crate) fn is_denied(error: &io::Error) -> bool {
 }
 
 /// Whether the peer closed the connection.
-pub(super) fn is_closed(error: &io::Error) -> bool {
+pub(crate) fn is_closed(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe)
 }

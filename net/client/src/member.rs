@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use chronik_net::codec::ApiKey;
+use chronik_net_codec::ApiKey;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition as Assigned;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
@@ -22,11 +22,12 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
-use super::read::Position;
-use crate::cluster_command::Failure;
-use crate::cluster_command::change::{said, topic_name};
-use crate::console::brokers::{Brokers, PAUSE};
-use crate::console::coordinator::Coordinator;
+use crate::Error;
+use crate::brokers::{Brokers, PAUSE};
+use crate::coordinator::Coordinator;
+use crate::error::said;
+use crate::read::Position;
+use crate::requests::topic_name;
 
 /// The protocol type of consumer groups.
 const PROTOCOL_TYPE: &str = "consumer";
@@ -40,7 +41,7 @@ const REBALANCE_MS: i32 = 30_000;
 const BEAT: Duration = Duration::from_secs(2);
 
 /// This program as a member of a group.
-pub(super) struct Member {
+pub struct Member {
     coordinator: Coordinator,
     topic: String,
     id: StrBytes,
@@ -49,7 +50,8 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(group: &str, topic: &str) -> Self {
+    /// Creates a member of `group` that subscribes to `topic`. It has not joined yet.
+    pub fn new(group: &str, topic: &str) -> Self {
         Self {
             coordinator: Coordinator::new(group),
             topic: topic.to_owned(),
@@ -60,7 +62,7 @@ impl Member {
     }
 
     /// Joins or rejoins the group. Returns the partitions assigned to this member.
-    pub(super) fn join(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, Failure> {
+    pub fn join(&mut self, brokers: &mut Brokers) -> Result<Vec<i32>, Error> {
         loop {
             let subscription = ConsumerProtocolSubscription::default()
                 .with_topics(vec![StrBytes::from_string(self.topic.clone())]);
@@ -107,7 +109,7 @@ impl Member {
         brokers: &mut Brokers,
         joined: &JoinGroupResponse,
         shares: Vec<SyncGroupRequestAssignment>,
-    ) -> Result<Option<Vec<i32>>, Failure> {
+    ) -> Result<Option<Vec<i32>>, Error> {
         let request = SyncGroupRequest::default()
             .with_group_id(self.coordinator.group.clone())
             .with_generation_id(self.generation)
@@ -132,7 +134,7 @@ impl Member {
     }
 
     /// Prepares to rejoin after this error, or fails if rejoining would not help.
-    fn start_anew(&mut self, error: ResponseError, what: &str) -> Result<(), Failure> {
+    fn start_anew(&mut self, error: ResponseError, what: &str) -> Result<(), Error> {
         match error {
             ResponseError::RebalanceInProgress | ResponseError::IllegalGeneration => {}
             // The group has evicted this member.
@@ -140,7 +142,7 @@ impl Member {
             error => {
                 let group = self.coordinator.group.as_str();
                 let why = said(error.code(), None);
-                return Err(Failure::Refused(format!("cannot {what} group '{group}': {why}")));
+                return Err(Error::Refused(format!("cannot {what} group '{group}': {why}")));
             }
         }
         sleep(PAUSE);
@@ -148,7 +150,7 @@ impl Member {
     }
 
     /// Sends a heartbeat if one is due. Returns `false` if the member must rejoin.
-    pub(super) fn beat(&mut self, brokers: &mut Brokers) -> Result<bool, Failure> {
+    pub fn beat(&mut self, brokers: &mut Brokers) -> Result<bool, Error> {
         if self.last_beat.elapsed() < BEAT {
             return Ok(true);
         }
@@ -166,7 +168,7 @@ impl Member {
     }
 
     /// Commits the positions. Returns `false` if the member must rejoin.
-    pub(super) fn commit(&mut self, brokers: &mut Brokers, positions: &[Position]) -> Result<bool, Failure> {
+    pub fn commit(&mut self, brokers: &mut Brokers, positions: &[Position]) -> Result<bool, Error> {
         let offset = |position: &Position| ((self.topic.clone(), position.partition), position.next);
         let offsets: Vec<_> = positions.iter().map(offset).collect();
         if offsets.is_empty() {
@@ -179,14 +181,14 @@ impl Member {
     }
 
     /// Returns the group's committed offsets for the topic, by partition.
-    pub(super) fn committed(&mut self, brokers: &mut Brokers) -> Result<BTreeMap<i32, i64>, Failure> {
+    pub fn committed(&mut self, brokers: &mut Brokers) -> Result<BTreeMap<i32, i64>, Error> {
         let all = self.coordinator.committed(brokers)?;
         let own = all.into_iter().filter(|((topic, _), _)| *topic == self.topic);
         Ok(own.map(|((_, index), offset)| (index, offset)).collect())
     }
 
     /// Leaves the group, so that the other members need not wait for the session timeout. Errors are ignored.
-    pub(super) fn leave(mut self, brokers: &mut Brokers) {
+    pub fn leave(mut self, brokers: &mut Brokers) {
         let member = MemberIdentity::default().with_member_id(self.id.clone());
         let request = LeaveGroupRequest::default()
             .with_group_id(self.coordinator.group.clone())
@@ -196,12 +198,12 @@ impl Member {
     }
 }
 
-fn odd(error: impl ToString) -> Failure {
-    Failure::Refused(format!("cannot decode a consumer protocol message: {}", error.to_string()))
+fn odd(error: impl ToString) -> Error {
+    Error::Refused(format!("cannot decode a consumer protocol message: {}", error.to_string()))
 }
 
 /// Encodes a consumer protocol message, prefixed with its version.
-fn versioned(message: &impl Encodable) -> Result<Bytes, Failure> {
+fn versioned(message: &impl Encodable) -> Result<Bytes, Error> {
     let mut bytes = BytesMut::new();
     bytes.put_i16(0);
     message.encode(&mut bytes, 0).map_err(odd)?;
@@ -212,7 +214,7 @@ fn versioned(message: &impl Encodable) -> Result<Bytes, Failure> {
 fn give_out(
     brokers: &mut Brokers,
     members: &[JoinGroupResponseMember],
-) -> Result<Vec<SyncGroupRequestAssignment>, Failure> {
+) -> Result<Vec<SyncGroupRequestAssignment>, Error> {
     let mut wanted: BTreeMap<String, BTreeSet<&StrBytes>> = BTreeMap::new();
     for member in members {
         let mut bytes = member.metadata.clone();
@@ -229,7 +231,7 @@ fn give_out(
         // Other members may subscribe to a topic that does not exist yet.
         let count = match brokers.leaders(&topic) {
             Ok(leaders) => leaders.len(),
-            Err(Failure::Refused(_)) => 0,
+            Err(Error::Refused(_)) => 0,
             Err(failure) => return Err(failure),
         };
         for (taker, partitions) in takers.iter().zip(ranges(count, takers.len())) {

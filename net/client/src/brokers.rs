@@ -6,33 +6,34 @@ use std::io;
 use std::thread::sleep;
 use std::time::Duration;
 
-use chronik_net::codec::ApiKey;
+use chronik_net_codec::ApiKey;
+use chronik_text::suggest::nearest;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use uuid::Uuid;
 
-use crate::cluster_command::Failure;
-use crate::cluster_command::access::Access;
-use crate::cluster_command::change::{said, topic_name};
-use crate::cluster_command::client::Client;
-use crate::cluster_command::connection::Connection;
-use crate::cluster_command::view::all_topics;
-use crate::config::cli::ClientArgs;
-use crate::config::suggest::nearest;
+use crate::Error;
+use crate::access::Access;
+use crate::client::Client;
+use crate::connection::Connection;
+use crate::error::said;
+use crate::requests::all_topics;
+use crate::requests::topic_name;
 
 /// Maximum number of Metadata requests before a topic is reported as unknown. The retries give a new topic
 /// enough time to reach every node.
 const LOOKS_MAX: usize = 4;
 /// Pause between retries.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub const PAUSE: Duration = Duration::from_millis(100);
 
 /// The nodes of a cluster.
-pub(super) struct Brokers {
+pub struct Brokers {
     /// Client for requests that any node can serve.
-    pub(super) client: Client,
-    pub(super) access: Access,
+    pub client: Client,
+    /// The connection settings.
+    pub access: Access,
     addresses: BTreeMap<i32, String>,
     connections: BTreeMap<i32, Connection>,
     /// The id that each topic had when it was first looked up.
@@ -40,26 +41,26 @@ pub(super) struct Brokers {
 }
 
 impl Brokers {
-    pub(super) fn new(args: &ClientArgs) -> Result<Self, Failure> {
-        let access = Access::of(args)?;
-        let client = Client::new(&access);
-        Ok(Self {
-            client,
+    /// Creates a client with these connection settings. It connects on the first request.
+    #[must_use]
+    pub fn new(access: Access) -> Self {
+        Self {
+            client: Client::new(&access),
             access,
             addresses: BTreeMap::new(),
             connections: BTreeMap::new(),
             topic_ids: BTreeMap::new(),
-        })
+        }
     }
 
     /// The id of a topic whose leaders have been looked up.
-    pub(super) fn topic_id(&self, topic: &str) -> Uuid {
+    pub(crate) fn topic_id(&self, topic: &str) -> Uuid {
         self.topic_ids.get(topic).copied().unwrap_or_default()
     }
 
     /// Returns the leader of each partition of a topic, indexed by partition. `None` if a partition currently
     /// has no leader.
-    pub(super) fn leaders(&mut self, topic: &str) -> Result<Vec<Option<i32>>, Failure> {
+    pub fn leaders(&mut self, topic: &str) -> Result<Vec<Option<i32>>, Error> {
         let asked = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request =
             MetadataRequest::default().with_topics(Some(vec![asked])).with_allow_auto_topic_creation(false);
@@ -70,14 +71,14 @@ impl Brokers {
             match ResponseError::try_from_code(row.error_code) {
                 Some(ResponseError::UnknownTopicOrPartition) => sleep(PAUSE),
                 Some(error) if !error.is_retriable() => {
-                    return Err(Failure::Refused(format!("topic '{topic}': {}", said(row.error_code, None))));
+                    return Err(Error::Refused(format!("topic '{topic}': {}", said(row.error_code, None))));
                 }
                 _ => {
                     if !row.topic_id.is_nil()
                         && *self.topic_ids.entry(topic.to_owned()).or_insert(row.topic_id) != row.topic_id
                     {
-                        return Err(Failure::Refused(format!(
-                            "topic '{topic}' was deleted and created again while this command ran"
+                        return Err(Error::Refused(format!(
+                            "topic '{topic}' was deleted and created again while it was in use"
                         )));
                     }
                     let mut leaders = vec![None; row.partitions.len()];
@@ -95,20 +96,20 @@ impl Brokers {
     }
 
     /// Returns the error for an unknown topic, with a suggested fix.
-    pub(super) fn unknown(&mut self, topic: &str) -> Result<Failure, Failure> {
+    pub fn unknown(&mut self, topic: &str) -> Result<Error, Error> {
         let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &all_topics())?;
         let names: Vec<String> =
             answer.topics.iter().flat_map(|row| &row.name).map(|name| name.to_string()).collect();
         let meant = nearest(topic, names.iter().map(String::as_str));
         let meant = meant.map(|name| format!(" (did you mean '{name}'?)")).unwrap_or_default();
-        Ok(Failure::Refused(format!(
-            "there is no topic '{topic}'{meant}; create it with: chronik-server topic create {topic}{}",
-            self.access.flags()
+        Ok(Error::Refused(format!(
+            "there is no topic '{topic}'{meant}; {}",
+            (self.access.hints.create_topic)(topic)
         )))
     }
 
     /// Returns all reachable nodes.
-    pub(super) fn nodes(&mut self) -> Result<Vec<i32>, Failure> {
+    pub fn nodes(&mut self) -> Result<Vec<i32>, Error> {
         let request = MetadataRequest::default().with_topics(Some(Vec::new()));
         let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
         self.learn(&answer);
@@ -122,7 +123,7 @@ impl Brokers {
     }
 
     /// Records the address of a node.
-    pub(super) fn know(&mut self, node: i32, address: &str) {
+    pub(crate) fn know(&mut self, node: i32, address: &str) {
         self.client.learn(address);
         if self.addresses.insert(node, address.to_owned()).is_some_and(|old| old != address) {
             self.connections.remove(&node);
@@ -131,7 +132,7 @@ impl Brokers {
 
     /// Sends a request to one specific node, without retries. After an error, the next request opens a new
     /// connection.
-    pub(super) fn ask<A: Encodable + Message, B: Decodable>(
+    pub fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         node: i32,
         api: ApiKey,

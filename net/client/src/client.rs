@@ -9,13 +9,13 @@ use std::io;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use chronik_net::codec::ApiKey;
+use chronik_net_codec::ApiKey;
 use kafka_protocol::protocol::{Decodable, Encodable, Message};
 
-use super::Failure;
-use super::access::Access;
-use super::connection::Connection;
-use super::transport::{is_denied, is_denied_by_all};
+use crate::Error;
+use crate::access::Access;
+use crate::connection::Connection;
+use crate::transport::{is_denied, is_denied_by_all};
 
 /// Pause before all known nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -36,7 +36,7 @@ pub struct Client {
 impl Client {
     /// Creates a client with these connection settings.
     #[must_use]
-    pub(crate) fn new(access: &Access) -> Self {
+    pub fn new(access: &Access) -> Self {
         let mut client = Self {
             addresses: Vec::new(),
             known: BTreeSet::new(),
@@ -50,7 +50,7 @@ impl Client {
     }
 
     /// Returns the client's connection settings.
-    pub(super) fn access(&self) -> &Access {
+    pub fn access(&self) -> &Access {
         &self.access
     }
 
@@ -75,7 +75,7 @@ impl Client {
         &mut self,
         api: ApiKey,
         request: &A,
-    ) -> Result<B, Failure> {
+    ) -> Result<B, Error> {
         let mut last = String::new();
         for round in 0..ROUNDS_MAX {
             if round > 0 {
@@ -89,10 +89,10 @@ impl Client {
                         return Ok(answer);
                     }
                     Ok(None) => {
-                        return Err(Failure::Refused(format!("{address} does not support {}", api.name())));
+                        return Err(Error::Refused(format!("{address} does not support {}", api.name())));
                     }
                     Err(error) if is_denied_by_all(&error) => {
-                        return Err(Failure::Refused(format!("{address}: {error}")));
+                        return Err(Error::Refused(format!("{address}: {error}")));
                     }
                     Err(error) => {
                         last = format!("{address}: {error}");
@@ -101,21 +101,21 @@ impl Client {
                 }
             }
             if let Some(why) = denied {
-                return Err(Failure::Refused(why));
+                return Err(Error::Refused(why));
             }
             // A client that has never reached the cluster fails at once.
             if !self.has_met {
                 break;
             }
         }
-        Err(Failure::Unreachable(last))
+        Err(Error::Unreachable(last))
     }
 
     /// Sends a request to one specific node, without retries.
     ///
     /// # Errors
     /// If the node cannot be reached.
-    pub(crate) fn ask_only<A: Encodable + Message, B: Decodable>(
+    pub fn ask_only<A: Encodable + Message, B: Decodable>(
         address: &str,
         access: &Access,
         api: ApiKey,

@@ -1,0 +1,143 @@
+//! Connection settings of a client: bootstrap addresses, TLS and SASL, read from client properties in the
+//! format of Kafka's tools.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use chronik_security::client::{ClientLogin, ClientSecurity, property};
+use chronik_security::tls::client_of;
+use chronik_text::file::{self, Latin1};
+use rustls::ClientConfig;
+
+use crate::Error;
+use crate::transport::host_of;
+
+/// The Kafka address of a node with the default configuration.
+pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
+
+/// Connection settings for a cluster. Cheap to clone. Does not implement `Debug`, because the TLS
+/// configuration holds a private key.
+#[derive(Clone)]
+pub struct Access {
+    /// Comma-separated bootstrap addresses.
+    pub bootstrap: String,
+    /// The TLS configuration, if the security protocol uses TLS.
+    pub tls: Option<Arc<ClientConfig>>,
+    security: Arc<ClientSecurity>,
+    file: Option<PathBuf>,
+    /// The remedies that error messages suggest.
+    pub hints: Hints,
+}
+
+impl Access {
+    /// Reads the settings from a client properties file, if one is given. `bootstrap` overrides the file's
+    /// `bootstrap.servers`.
+    ///
+    /// # Errors
+    /// If the properties file cannot be read or is invalid.
+    pub fn from_file(bootstrap: Option<&str>, file: Option<PathBuf>) -> Result<Self, Error> {
+        let text = match &file {
+            Some(file) => file::read(file, Latin1::Everywhere).map_err(|error| {
+                Error::Refused(format!("cannot read the client properties file {}: {error}", file.display()))
+            })?,
+            None => String::new(),
+        };
+        Self::from_text(bootstrap, file, &text)
+    }
+
+    fn from_text(bootstrap: Option<&str>, file: Option<PathBuf>, text: &str) -> Result<Self, Error> {
+        let place = file.as_deref().unwrap_or(Path::new("")).display();
+        let wrong = |error: &dyn std::fmt::Display| Error::Refused(format!("{place}: {error}"));
+        let security = ClientSecurity::from_properties(text).map_err(|error| wrong(&error))?;
+        let stated = property(text, "bootstrap.servers").map_err(|error| wrong(&error))?;
+        let tls = match security.protocol.has_tls() {
+            true => Some(client_of(&security).map_err(|error| wrong(&error))?),
+            false => None,
+        };
+        let bootstrap = bootstrap.map(str::to_owned).or(stated);
+        Ok(Self {
+            bootstrap: bootstrap.unwrap_or_else(|| DEFAULT_BOOTSTRAP.to_owned()),
+            tls,
+            security: Arc::new(security),
+            file,
+            hints: Hints::default(),
+        })
+    }
+
+    /// Creates settings for listeners without TLS or SASL.
+    pub fn plain(bootstrap: &str) -> Self {
+        Self {
+            bootstrap: bootstrap.to_owned(),
+            tls: None,
+            security: Arc::default(),
+            file: None,
+            hints: Hints::default(),
+        }
+    }
+
+    /// Creates settings from the text of a properties file.
+    ///
+    /// # Errors
+    /// If the properties are invalid.
+    pub fn with(bootstrap: &str, properties: &str) -> Result<Self, Error> {
+        Self::from_text(Some(bootstrap), None, properties)
+    }
+
+    /// Returns the client's TLS and SASL settings.
+    pub fn security(&self) -> &ClientSecurity {
+        &self.security
+    }
+
+    /// Whether traffic could be intercepted: TLS is off and a bootstrap address is not local.
+    pub fn is_overheard(&self) -> bool {
+        let is_local = |address: &str| {
+            let host = host_of(address.trim());
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        };
+        !self.security.protocol.has_tls() && !self.bootstrap.split(',').all(is_local)
+    }
+
+    /// Returns the SASL credentials, if any.
+    pub fn login(&self) -> Option<ClientLogin> {
+        let login = self.security.login.clone()?;
+        // Bearer tokens are short-lived, so re-read the file in case the token in it has been renewed.
+        let renewed = || {
+            let text = file::read(self.file.as_ref()?, Latin1::Everywhere).ok()?;
+            ClientSecurity::from_properties(&text).ok()?.login
+        };
+        match login {
+            ClientLogin::Bearer { .. } => Some(renewed().unwrap_or(login)),
+            ClientLogin::Password { .. } | ClientLogin::Delegated { .. } => Some(login),
+        }
+    }
+
+    /// Returns these settings without SASL credentials, to probe what a listener requires.
+    pub(crate) fn without_login(&self) -> Self {
+        let security = ClientSecurity { login: None, ..ClientSecurity::clone(&self.security) };
+        Self { security: Arc::new(security), ..self.clone() }
+    }
+
+    /// Returns these settings without TLS and SASL credentials.
+    pub(crate) fn without_tls(&self) -> Self {
+        Self { tls: None, ..self.without_login() }
+    }
+}
+
+/// The parts of error messages that only the application knows.
+#[derive(Clone)]
+pub struct Hints {
+    /// Where the user changes client properties, such as "in the client properties".
+    pub settings: &'static str,
+    /// Returns advice on how to create the named topic.
+    pub create_topic: Arc<dyn Fn(&str) -> String + Send + Sync>,
+}
+
+impl Default for Hints {
+    fn default() -> Self {
+        Self {
+            settings: "in the client properties",
+            create_topic: Arc::new(|_| "create it first".to_owned()),
+        }
+    }
+}

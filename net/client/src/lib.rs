@@ -1,0 +1,40 @@
+//! A blocking Kafka client, for the commands and for threads outside the shards.
+//!
+//! It sends one request at a time on each connection, plaintext or with TLS and SASL, and works with any
+//! broker that speaks Kafka's protocol. It prints nothing and reads no command line or variable.
+//!
+//! # Files, in reading order
+//! 1. [`access`]: the connection settings. [`error`]: the error type.
+//! 2. [`transport`], `login`, [`connection`]: one connection to one node. `probe` diagnoses why a listener
+//!    disconnected.
+//! 3. [`client`]: a request to any reachable node. [`brokers`]: partition leaders, and a request to one node.
+//! 4. [`send`]: an idempotent producer. [`read`]: a consumer of given partitions. [`offsets`], [`place`]:
+//!    positions in partitions.
+//! 5. [`coordinator`]: requests to a group's coordinator. [`member`]: a member of a classic consumer group.
+//!    [`modern_group`]: describes consumer, share and streams groups.
+//! 6. [`signpost`]: finds the admin endpoint of a chronik node on this machine.
+//!
+//! # Invariants
+//! - Every connect, read and write has a timeout, and the length of a response is checked before it is read.
+//! - A password that one node rejected is not tried on the others.
+//! - No record is skipped without the caller being told.
+
+pub mod access;
+pub mod brokers;
+pub mod client;
+pub mod connection;
+pub mod coordinator;
+pub mod error;
+mod login;
+pub mod member;
+pub mod modern_group;
+pub mod offsets;
+pub mod place;
+mod probe;
+pub mod read;
+pub mod requests;
+pub mod send;
+pub mod signpost;
+pub mod transport;
+
+pub use error::Error;
