@@ -59,13 +59,13 @@
 pub(crate) mod admin;
 pub mod cli;
 pub mod cluster_command;
-pub mod console;
 pub(crate) mod handlers;
 pub mod node;
 pub(crate) mod runtime;
 pub mod security;
-pub mod security_command;
 
+pub use chronik_core_cli::console;
+pub use chronik_core_cli::security_command;
 pub use chronik_core_config as config;
 pub use chronik_core_coordinator as coordinator;
 pub use chronik_core_metadata as metadata;

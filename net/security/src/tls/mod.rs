@@ -26,6 +26,7 @@ mod certificate;
 pub mod client;
 mod cryptography;
 mod error;
+pub mod expiry;
 pub mod files;
 #[cfg(test)]
 mod golden;

@@ -1,0 +1,123 @@
+//! Builds the client's connection settings from a command's flags and variables.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use chronik_core_config::cli::{COMMAND_CONFIG_VARIABLE, ClientArgs};
+use chronik_net_client::access::{Access, Hints};
+
+use super::Failure;
+
+/// Returns the connection settings of a command.
+///
+/// # Errors
+/// If the properties file cannot be read or is invalid.
+pub(crate) fn of(args: &ClientArgs) -> Result<Access, Failure> {
+    let variable = std::env::var_os(COMMAND_CONFIG_VARIABLE);
+    read(args, variable.filter(|file| !file.is_empty()))
+}
+
+fn read(args: &ClientArgs, variable: Option<OsString>) -> Result<Access, Failure> {
+    let file = args.command_config.clone().or(variable.map(PathBuf::from));
+    let mut access = Access::from_file(args.bootstrap.as_deref(), file)?;
+    let flags = flags(args);
+    access.hints = Hints {
+        settings: "in the --command-config file",
+        create_topic: Arc::new(move |topic| {
+            format!("create it with: chronik-server topic create {topic}{flags}")
+        }),
+    };
+    Ok(access)
+}
+
+/// Returns the connection flags that this command was given, each preceded by a space, for use in a
+/// suggested command line.
+pub(crate) fn flags(args: &ClientArgs) -> String {
+    let bootstrap = args.bootstrap.iter().map(|bootstrap| format!(" --bootstrap {bootstrap}"));
+    let file = args.command_config.iter().map(|file| format!(" --command-config {}", file.display()));
+    bootstrap.chain(file).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use chronik_net_client::access::DEFAULT_BOOTSTRAP;
+
+    use super::*;
+
+    fn args(bootstrap: Option<&str>, file: Option<&Path>) -> ClientArgs {
+        ClientArgs {
+            bootstrap: bootstrap.map(str::to_owned),
+            command_config: file.map(Path::to_owned),
+            json: false,
+        }
+    }
+
+    fn refusal(outcome: Result<Access, Failure>) -> String {
+        outcome.err().map(|failure| failure.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn bootstrap_precedence_is_flag_then_file_then_default() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("admin.properties");
+        std::fs::write(&path, "bootstrap.servers = a:1,b:2\nclient.id=x\n").unwrap();
+        let bootstrap = |access: Result<Access, Failure>| access.ok().map(|access| access.bootstrap);
+        assert_eq!(bootstrap(read(&args(None, None), None)).as_deref(), Some(DEFAULT_BOOTSTRAP));
+        assert_eq!(bootstrap(read(&args(None, Some(&path)), None)).as_deref(), Some("a:1,b:2"));
+        assert_eq!(bootstrap(read(&args(Some("c:3"), Some(&path)), None)).as_deref(), Some("c:3"));
+        let variable = Some(path.clone().into_os_string());
+        assert_eq!(bootstrap(read(&args(None, None), variable)).as_deref(), Some("a:1,b:2"));
+        assert_eq!(
+            flags(&args(Some("c:3"), Some(&path))),
+            format!(" --bootstrap c:3 --command-config {}", path.display())
+        );
+        assert_eq!(flags(&args(None, None)), "");
+        assert!(
+            !Access::plain("localhost:1, [::1]:2").is_overheard()
+                && Access::plain("localhost:1,a:1").is_overheard()
+        );
+    }
+
+    #[test]
+    fn properties_errors_name_the_file_and_line() {
+        let missing = refusal(read(&args(None, Some(Path::new("/nowhere/a.properties"))), None));
+        assert!(
+            missing.starts_with("cannot read the client properties file /nowhere/a.properties: "),
+            "{missing}"
+        );
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.properties");
+        let wrong = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            refusal(read(&args(None, Some(&path)), None))
+                .replace(&format!("{}/", folder.path().display()), "")
+        };
+        let unknown = wrong("security.protocol=SSL\nssl.truststore.locaton=ca.pem\n");
+        assert!(
+            unknown.starts_with("a.properties: line 2: ssl.truststore.locaton is not known"),
+            "{unknown}"
+        );
+        let nobody = wrong("security.protocol=SSL\n");
+        assert!(nobody.starts_with("a.properties: ssl.truststore.location: is not set"), "{nobody}");
+        let no_pem = wrong("security.protocol=SSL\nssl.truststore.location=/nowhere/ca.pem\n");
+        assert!(no_pem.contains("/nowhere/ca.pem: cannot be read"), "{no_pem}");
+    }
+
+    #[test]
+    fn latin1_and_utf8_properties_are_equivalent() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("client.properties");
+        let login = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            read(&args(None, Some(&path)), None).ok().unwrap().security().login.clone()
+        };
+        let text = "# für alle\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n\
+                    sasl.username=zoe\nsasl.password=grün\n";
+        let latin1: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
+        assert!(login(&latin1).is_some());
+        assert_eq!(login(&latin1), login(text.as_bytes()));
+    }
+}

@@ -1,0 +1,211 @@
+//! `chronik-server cluster …`: inspects and manages a running cluster as an ordinary Kafka client.
+//!
+//! Every command except `recover` sends standard Kafka requests to any reachable node (`--bootstrap`), so
+//! Kafka's tools can do whatever these commands do. Runs on the main thread; no shard is involved.
+//!
+//! ```text
+//! access.rs   connection settings, from the command line and Kafka client properties
+//! view.rs     the state that the cluster reports, as plain data
+//! layout.rs   the shards of each node, and the partitions on them
+//! plan/       plans replica and leader moves (pure)
+//! status/     status and health, as a table or JSON (pure)
+//! change.rs   executes plans and waits: drain, add, remove, rebalance, move-leader
+//! waiting.rs  finds out why a node does not accept clients yet
+//! ```
+//! Exit codes: 0 success or healthy; 1 failure or unhealthy; 2 invalid command line; 3 no node is reachable.
+
+pub(crate) mod access;
+pub(crate) mod change;
+mod layout;
+pub mod plan;
+mod status;
+#[cfg(test)]
+pub(crate) mod tests;
+pub mod view;
+mod waiting;
+
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+use chronik_core_config::cli::{ClusterArgs, ClusterCommand, RecoverArgs};
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
+use chronik_text::terminal::{printable, printable_json, printable_lines};
+use serde_json::{Value, json};
+
+use self::layout::Layout;
+use self::view::View;
+
+/// The reason why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// No node responds.
+    #[error(
+        "no node of the cluster can be reached (last error: {0}); pass the Kafka address of a running node \
+         with --bootstrap HOST:PORT (a node opens its Kafka port once the cluster has formed; until then \
+         its server log says what it is waiting for)"
+    )]
+    Unreachable(String),
+    /// The cluster rejected the operation, or its state does not allow it.
+    #[error("{0}")]
+    Refused(String),
+    /// The operation is still in progress, but the timeout has expired.
+    #[error("{0}")]
+    NotInTime(String),
+    /// Writing to standard output failed.
+    #[error("cannot write to standard output: {0}")]
+    Output(#[from] io::Error),
+}
+
+impl From<chronik_net_client::Error> for Failure {
+    fn from(error: chronik_net_client::Error) -> Self {
+        use chronik_net_client::Error;
+        match error {
+            Error::Unreachable(last) => Self::Unreachable(last),
+            Error::Refused(why) => Self::Refused(why),
+            Error::NotInTime(why) => Self::NotInTime(why),
+            Error::UnreadableBatch { partition, .. } => {
+                Self::Refused(format!("{error}; skip it with --partition {partition} --from OFFSET"))
+            }
+            Error::Callback(error) => Self::Output(error),
+        }
+    }
+}
+
+impl Failure {
+    fn exit_code(&self) -> u8 {
+        match self {
+            Self::Unreachable(_) => 3,
+            _ => 1,
+        }
+    }
+}
+
+/// The result of a completed command.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// Human-readable output.
+    pub(crate) text: String,
+    /// Output for `--json`.
+    pub(crate) json: Value,
+    /// Whether the command exits with status 0.
+    pub(crate) is_well: bool,
+}
+
+impl Outcome {
+    /// Creates a successful outcome.
+    pub fn done(text: String, json: Value) -> Self {
+        Self { text, json, is_well: true }
+    }
+}
+
+/// Runs one command. The server supplies `recover`, because that command changes a stopped node's files.
+#[must_use]
+pub fn run(args: &ClusterArgs, recover: impl FnOnce(&RecoverArgs) -> Result<Outcome, Failure>) -> ExitCode {
+    let outcome = match &args.command {
+        ClusterCommand::Recover(arguments) => recover(arguments),
+        _ => carry_out(args),
+    };
+    tell(args.client.json, outcome)
+}
+
+/// Prints a command's outcome or error, and returns the exit code.
+pub(crate) fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
+    let told = told.and_then(|outcome| {
+        let mut out = io::stdout().lock();
+        let written = match as_json {
+            true => writeln!(out, "{}", printable_json(&format!("{:#}", outcome.json))),
+            false => write!(out, "{}", printable_lines(&outcome.text)),
+        };
+        // It is not an error if the reader closes standard output early, as `head` does.
+        written.and_then(|()| out.flush()).or_else(unless_closed)?;
+        Ok(u8::from(!outcome.is_well))
+    });
+    match told {
+        Ok(code) => ExitCode::from(code),
+        Err(failure) => {
+            let said = match as_json {
+                true => writeln!(
+                    io::stdout(),
+                    "{}",
+                    printable_json(&format!("{:#}", json!({ "error": failure.to_string() })))
+                ),
+                false => writeln!(io::stderr(), "chronik-server: {}", printable(&failure.to_string())),
+            };
+            // With the output closed, the message cannot be shown.
+            let _ = said;
+            ExitCode::from(failure.exit_code())
+        }
+    }
+}
+
+/// Ignores a broken pipe and returns any other error.
+pub(crate) fn unless_closed(error: io::Error) -> io::Result<()> {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Ok(()),
+        _ => Err(error),
+    }
+}
+
+fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
+    let access = access::of(&args.client)?;
+    let mut client = Client::new(&access);
+    let view = match View::read(&mut client) {
+        Err(Failure::Unreachable(last)) => return not_open(args, &access, last),
+        view => view?,
+    };
+    let mut change = change::Change::new(client, args.timeout);
+    match &args.command {
+        ClusterCommand::Status => Ok(status::status(&view, &Layout::read(&view, &access))),
+        ClusterCommand::Health => {
+            let answers = status::ask_each(&view, &access);
+            let certificates = status::certificates::ending(&view, &answers, &access);
+            let warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
+            Ok(status::health(&view, &answers, certificates, warnings))
+        }
+        // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
+        // wrong, and an empty plan would be reported as success.
+        _ if view.is_denied => Err(Failure::Refused(view::DENIED.to_owned())),
+        ClusterCommand::Drain { node, shrink } => change.drain(*node, *shrink),
+        ClusterCommand::Add { node, rebalance } => change.add(*node, *rebalance),
+        ClusterCommand::Remove { node } => change.remove(*node),
+        ClusterCommand::Rebalance { dry_run } => change.rebalance(*dry_run),
+        ClusterCommand::MoveLeader { topic, partition, node } => change.move_leader(topic, *partition, *node),
+        ClusterCommand::Recover(_) => unreachable!("handled by `run`"),
+    }
+}
+
+/// Handles the case that no node accepts clients: reports the reasons given by the nodes on this machine.
+fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome, Failure> {
+    let reasons = waiting::reasons(access);
+    match &args.command {
+        _ if reasons.is_empty() => Err(Failure::Unreachable(last)),
+        ClusterCommand::Health => Ok(Outcome {
+            text: reasons.iter().map(|reason| format!("{}\n", printable(reason))).collect(),
+            json: json!({ "healthy": false, "problems": reasons }),
+            is_well: false,
+        }),
+        _ => Err(Failure::Refused(reasons.join("; "))),
+    }
+}
+
+/// Formats rows as a table with a header, each column as wide as its widest cell. Control characters are
+/// escaped, so a cell cannot break its row.
+pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+    let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
+    let escaped = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();
+    let rows: &Vec<Vec<String>> = &rows.iter().map(escaped).collect();
+    let width = |column: usize| {
+        let cells = rows.iter().chain([&head]).filter_map(|row| row.get(column));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..head.len()).map(width).collect();
+    let mut text = String::new();
+    for row in [&head].into_iter().chain(rows) {
+        let cells: Vec<String> =
+            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        text.push_str(cells.join("  ").trim_end());
+        text.push('\n');
+    }
+    text
+}

@@ -1,0 +1,268 @@
+//! `cluster status` and `cluster health`: renders a [`View`] as a table, as JSON, or as the result of a
+//! health check.
+
+use std::collections::BTreeMap;
+
+use chronik_net_client::access::Access;
+use chronik_net_client::client::Client;
+use chronik_net_codec::ApiKey;
+use chronik_text::terminal::printable;
+use kafka_protocol::messages::MetadataResponse;
+use serde_json::{Value, json};
+
+use super::layout::{Layout, ShardUse};
+use super::view::{DENIED, Node, Partition, View, all_topics};
+use super::{Outcome, table};
+
+pub(super) mod certificates;
+pub(super) mod policy;
+
+/// Maximum number of partitions named per problem. The reported count always includes all of them.
+const NAMED_MAX: usize = 10;
+
+/// `cluster status`.
+pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
+    let mut text = format!(
+        "cluster {}  active controller {}  nodes {} ({} up)  partitions {} ({} offline, {} \
+         under-replicated, {} reassigning)\n",
+        printable(&view.cluster_id),
+        view.controller.map_or("unknown".to_owned(), |node| node.to_string()),
+        view.nodes.len(),
+        view.up().len(),
+        view.partitions.len(),
+        view.offline().count(),
+        view.under_replicated().count(),
+        view.moving().count(),
+    );
+    let row = |(id, node): (&i32, &Node)| {
+        let (leads, holds) = view.counts(*id);
+        vec![
+            id.to_string(),
+            state(view, *id, node),
+            node.address.clone(),
+            node.rack.clone().unwrap_or_else(|| "-".to_owned()),
+            place(view, *id, node),
+            leads.to_string(),
+            holds.to_string(),
+        ]
+    };
+    let rows: Vec<Vec<String>> = view.nodes.iter().map(row).collect();
+    let head = ["NODE", "STATE", "KAFKA", "RACK", "METADATA QUORUM", "LEADERS", "REPLICAS"];
+    text.push_str(&table(&head, &rows));
+    let mut json = json(view);
+    let mut rows = Vec::new();
+    for (at, id) in view.nodes.keys().enumerate() {
+        let shards = layout.shards_of(view, *id);
+        let shown = |(number, shard): (usize, &ShardUse)| json!({ "shard": number, "leads": shard.leaders, "holds": shard.replicas, "size_bytes": shard.bytes });
+        json["nodes"][at]["shards"] = shards.iter().enumerate().map(shown).collect();
+        let each = |cell: fn(&ShardUse) -> String| shards.iter().map(cell).collect::<Vec<_>>().join(" ");
+        rows.extend((shards.len() > 1).then(|| {
+            let sizes = each(|shard| shard.bytes.div_ceil(1 << 20).to_string());
+            vec![id.to_string(), each(|shard| shard.leaders.to_string()), sizes]
+        }));
+    }
+    if !rows.is_empty() {
+        text += &format!("\n{}", table(&["NODE", "LEADERS PER SHARD", "MIB PER SHARD"], &rows));
+    }
+    if view.is_denied {
+        text.push_str(&format!("the metadata quorum and reassignments are not shown: {DENIED}\n"));
+        json["error"] = json!(DENIED);
+    }
+    Outcome { text, json, is_well: !view.is_denied }
+}
+
+fn state(view: &View, id: i32, node: &Node) -> String {
+    let state = if node.is_up { "up" } else { "down" };
+    match node.is_draining {
+        true if view.is_drained(id) => format!("{state}, drained"),
+        true => format!("{state}, draining"),
+        false => state.to_owned(),
+    }
+}
+
+/// Describes a node's role in the metadata quorum.
+fn place(view: &View, id: i32, node: &Node) -> String {
+    match &node.member {
+        Some(_) if view.controller == Some(id) => "leader".to_owned(),
+        Some(member) if member.is_voter && member.lag == 0 => "voter".to_owned(),
+        Some(member) if member.is_voter => format!("voter, lag {}", member.lag),
+        Some(member) => format!("joining, lag {}", member.lag),
+        None if view.quorum_error.is_some() => "unknown".to_owned(),
+        None => "-".to_owned(),
+    }
+}
+
+fn json(view: &View) -> Value {
+    let node = |(id, node): (&i32, &Node)| {
+        let (leads, holds) = view.counts(*id);
+        json!({
+            "node": id,
+            "up": node.is_up,
+            "draining": node.is_draining,
+            "kafka": node.address,
+            "rack": node.rack,
+            "metadata_group": node.member.as_ref().map(|member| json!({
+                "voter": member.is_voter,
+                "lag": member.lag,
+                "raft": member.raft,
+            })),
+            "leads": leads,
+            "holds": holds,
+        })
+    };
+    let names = |partitions: &mut dyn Iterator<Item = &Partition>| -> Vec<String> {
+        partitions.take(1_000).map(Partition::name).collect()
+    };
+    json!({
+        "cluster_id": view.cluster_id,
+        "metadata_leader": view.controller,
+        "nodes": view.nodes.iter().map(node).collect::<Vec<_>>(),
+        "partitions": {
+            "all": view.partitions.len(),
+            "offline": view.offline().count(),
+            "under_replicated": view.under_replicated().count(),
+            "moving": view.moving().count(),
+        },
+        "offline": names(&mut view.offline()),
+        "under_replicated": names(&mut view.under_replicated()),
+        "moving": names(&mut view.moving()),
+    })
+}
+
+/// The Metadata response of each node that is up, or the error from querying it.
+pub(super) type Answers = BTreeMap<i32, Result<MetadataResponse, String>>;
+
+/// Sends a Metadata request to every node that is up.
+pub(super) fn ask_each(view: &View, access: &Access) -> Answers {
+    let ask = |node: &Node| match Client::ask_only(&node.address, access, ApiKey::Metadata, &all_topics()) {
+        Ok(Some(answer)) => Ok(answer),
+        Ok(None) => Err("does not support Metadata".to_owned()),
+        Err(error) => Err(error.to_string()),
+    };
+    view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, ask(node))).collect()
+}
+
+/// `cluster health`: healthy if all nodes respond and agree on the leaders, and every partition has all its
+/// replicas in sync. Certificate messages are shown as notes. Warnings and notes do not change the exit code.
+pub(super) fn health(
+    view: &View,
+    answers: &Answers,
+    certificates: Vec<String>,
+    warnings: Vec<String>,
+) -> Outcome {
+    let problems = problems(view, answers);
+    let mut text = String::new();
+    match problems.is_empty() {
+        true => text.push_str("healthy\n"),
+        false => problems.iter().for_each(|problem| text.push_str(&format!("{}\n", printable(problem)))),
+    }
+    warnings.iter().for_each(|warning| text.push_str(&format!("warning: {}\n", printable(warning))));
+    let notes = [certificates, notes(view)].concat();
+    notes.iter().for_each(|note| text.push_str(&format!("note: {}\n", printable(note))));
+    let mut json = json(view);
+    json["healthy"] = json!(problems.is_empty());
+    json["problems"] = json!(problems);
+    json["warnings"] = json!(warnings);
+    json["notes"] = json!(notes);
+    Outcome { text, json, is_well: problems.is_empty() }
+}
+
+fn problems(view: &View, answers: &Answers) -> Vec<String> {
+    let mut problems = Vec::new();
+    if view.is_denied {
+        problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
+    } else if let Some(error) = &view.quorum_error {
+        problems.push(format!(
+            "the metadata quorum has no reachable leader ({error}): no changes are possible until a \
+             majority of its members can reach each other"
+        ));
+    }
+    for (id, node) in &view.nodes {
+        match answers.get(id) {
+            _ if !node.is_up => problems.push(format!("node {id} ({}) is down", node.address)),
+            Some(Err(error)) => {
+                problems.push(format!(
+                    "node {id} ({}) cannot be reached from this machine: {error}",
+                    node.address
+                ));
+            }
+            _ => {}
+        }
+        match &node.member {
+            _ if view.quorum_error.is_some() => {}
+            Some(member) if member.is_voter && node.is_up && !member.is_heard => problems.push(format!(
+                "node {id} is up, but the active controller has no contact with the node's member of the \
+                 metadata quorum: the node's disk is being replaced, or the two nodes cannot reach each \
+                 other"
+            )),
+            Some(member) if member.is_voter => {}
+            _ => problems.push(format!("node {id} is not (yet) a voter in the metadata quorum")),
+        }
+    }
+    partitions(&mut problems, "without a leader", view.offline());
+    partitions(&mut problems, "with replicas that are not in sync", view.under_replicated());
+    problems.extend(disagreements(answers));
+    problems
+}
+
+fn partitions<'a>(problems: &mut Vec<String>, what: &str, found: impl Iterator<Item = &'a Partition>) {
+    let names: Vec<String> = found.map(Partition::name).collect();
+    if names.is_empty() {
+        return;
+    }
+    problems.push(format!("{} partition(s) {what}: {}", names.len(), listed(&names)));
+}
+
+/// Lists the first names, followed by the number of remaining ones.
+fn listed(names: &[String]) -> String {
+    let named = names[..names.len().min(NAMED_MAX)].join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// Returns a message for each partition for which the nodes report different leaders.
+fn disagreements(answers: &Answers) -> Vec<String> {
+    let mut named: BTreeMap<(String, i32), BTreeMap<i32, Vec<i32>>> = BTreeMap::new();
+    for (id, answer) in answers {
+        let Ok(answer) = answer else { continue };
+        for topic in &answer.topics {
+            let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
+            for row in &topic.partitions {
+                let leaders = named.entry((name.clone(), row.partition_index)).or_default();
+                leaders.entry(row.leader_id.0).or_default().push(*id);
+            }
+        }
+    }
+    let differ = named.into_iter().filter(|(_, leaders)| leaders.len() > 1);
+    let differ = differ.take(NAMED_MAX).map(|((topic, index), leaders)| {
+        let said: Vec<String> =
+            leaders.iter().map(|(leader, nodes)| format!("{leader} (according to node {nodes:?})")).collect();
+        format!("the nodes report different leaders for {topic}-{index}: {}", said.join(", "))
+    });
+    differ.collect()
+}
+
+/// Returns remarks that are not faults.
+fn notes(view: &View) -> Vec<String> {
+    let mut notes = Vec::new();
+    let moving = view.moving().count();
+    if moving > 0 {
+        notes.push(format!("{moving} partition(s) are being moved"));
+    }
+    let elsewhere = view.partitions.iter().filter(|partition| {
+        partition.leader.is_some() && partition.replicas.first().copied() != partition.leader
+    });
+    let elsewhere = elsewhere.count();
+    if elsewhere > 0 {
+        notes.push(format!("{elsewhere} partition(s) are not led by their preferred leader"));
+    }
+    if view.nodes.len() == 1 {
+        notes.push("single-node cluster: data lost on this node cannot be recovered".to_owned());
+    }
+    notes
+}
+
+#[cfg(test)]
+mod tests;

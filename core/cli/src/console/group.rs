@@ -1,0 +1,230 @@
+//! `group`: lists, describes and deletes consumer groups, and resets their offsets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::coordinator::{Coordinator, TopicPartition, group_id};
+use chronik_net_client::error::said;
+use chronik_net_client::modern_group::SHARE;
+use chronik_net_client::offsets::{extents, extents_within, resolve};
+use chronik_net_client::place::Place;
+use chronik_net_codec::ApiKey;
+use chronik_text::terminal::printable;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::describe_groups_response::DescribedGroup;
+use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
+    ListGroupsRequest, ListGroupsResponse,
+};
+use kafka_protocol::protocol::StrBytes;
+use serde_json::{Value, json};
+
+use super::group_view::{described, listed};
+use crate::cluster_command::access;
+use crate::cluster_command::change::progress;
+use crate::cluster_command::{Failure, Outcome, table, tell};
+use crate::console::args::{GroupArgs, GroupCommand};
+
+/// The state of a group that does not exist.
+const DEAD: &str = "Dead";
+/// The state of a group without members.
+const EMPTY: &str = "Empty";
+
+/// Runs one command.
+#[must_use]
+pub fn run(args: &GroupArgs) -> ExitCode {
+    tell(args.client.json, carry_out(args))
+}
+
+fn carry_out(args: &GroupArgs) -> Result<Outcome, Failure> {
+    let mut brokers = Brokers::new(access::of(&args.client)?);
+    match &args.command {
+        GroupCommand::List => list(&mut brokers),
+        GroupCommand::Describe { group } => describe(&mut brokers, group),
+        GroupCommand::Reset { group, topic, to, dry_run } => reset(&mut brokers, group, topic, *to, *dry_run),
+        GroupCommand::Delete { group } => delete(&mut brokers, group),
+    }
+}
+
+/// Lists the groups. Each node reports the groups that it coordinates.
+fn list(brokers: &mut Brokers) -> Result<Outcome, Failure> {
+    let mut groups = BTreeMap::new();
+    let mut silent = Vec::new();
+    for node in brokers.nodes()? {
+        let answer =
+            brokers.ask::<_, ListGroupsResponse>(node, ApiKey::ListGroups, &ListGroupsRequest::default());
+        match answer {
+            Ok(answer) if answer.error_code == 0 => {
+                groups.extend(answer.groups.into_iter().map(|group| (group.group_id.to_string(), group)));
+            }
+            Ok(answer) => silent.push(format!("node {node}: {}", said(answer.error_code, None))),
+            Err(error) => silent.push(format!("node {node}: {error}")),
+        }
+    }
+    silent.iter().for_each(|why| progress(&format!("groups may be missing; {why}")));
+    let groups: Vec<_> = groups.into_values().collect();
+    if groups.is_empty() && silent.is_empty() {
+        progress("there is no group yet; consumers create them");
+    }
+    Ok(Outcome { is_well: silent.is_empty(), ..listed(&groups) })
+}
+
+fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
+    let mut text = String::new();
+    let mut json = Vec::new();
+    for name in groups {
+        let mut coordinator = Coordinator::new(name);
+        let (group, committed) = look(brokers, &mut coordinator)?;
+        if group.group_state.as_str() == DEAD && committed.is_empty() {
+            return Err(unknown(name));
+        }
+        let mut ends = BTreeMap::new();
+        for (topic, partitions) in by_topic(&committed) {
+            // The end offsets are unknown if the topic has been deleted in the meantime, or if its partitions
+            // have no leader.
+            let extents = match extents_within(brokers, &topic, &partitions, Duration::ZERO) {
+                Err(chronik_net_client::Error::Refused(_)) => continue,
+                other => other?,
+            };
+            ends.extend(extents.into_iter().map(|(index, extent)| ((topic.clone(), index), extent.end)));
+        }
+        if !text.is_empty() {
+            text.push('\n');
+        }
+        let (told, value) = described(name, &group, &committed, &ends);
+        text.push_str(&told);
+        json.push(value);
+    }
+    Ok(Outcome::done(text, json!({ "groups": json })))
+}
+
+fn unknown(group: &str) -> Failure {
+    Failure::Refused(format!("there is no group '{group}'; list the groups with: chronik-server group list"))
+}
+
+/// Returns the description and offsets of a group of any type.
+fn look(
+    brokers: &mut Brokers,
+    coordinator: &mut Coordinator,
+) -> Result<(DescribedGroup, Vec<(TopicPartition, i64)>), Failure> {
+    let mut group = classic_group(brokers, coordinator)?;
+    if group.group_state.as_str() == DEAD {
+        group = coordinator.modern_group(brokers)?.unwrap_or(group);
+    }
+    let offsets = if group.protocol_type.as_str() == SHARE {
+        coordinator.starts(brokers)?
+    } else {
+        coordinator.committed(brokers)?
+    };
+    Ok((group, offsets))
+}
+
+fn classic_group(brokers: &mut Brokers, coordinator: &mut Coordinator) -> Result<DescribedGroup, Failure> {
+    let request = DescribeGroupsRequest::default().with_groups(vec![coordinator.group.clone()]);
+    let code = |answer: &DescribeGroupsResponse| answer.groups.first().map_or(0, |group| group.error_code);
+    let answer: DescribeGroupsResponse = coordinator.ask(brokers, ApiKey::DescribeGroups, &request, code)?;
+    let dead = || DescribedGroup::default().with_group_state(StrBytes::from_static_str(DEAD));
+    match ResponseError::try_from_code(code(&answer)) {
+        None => Ok(answer.groups.into_iter().next().unwrap_or_else(dead)),
+        Some(ResponseError::GroupIdNotFound) => Ok(dead()),
+        Some(error) => {
+            let why = said(error.code(), None);
+            Err(Failure::Refused(format!("group '{}': {why}", coordinator.group.as_str())))
+        }
+    }
+}
+
+fn by_topic(offsets: &[(TopicPartition, i64)]) -> BTreeMap<String, Vec<i32>> {
+    let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+    for ((topic, index), _) in offsets {
+        topics.entry(topic.clone()).or_default().push(*index);
+    }
+    topics
+}
+
+fn reset(
+    brokers: &mut Brokers,
+    name: &str,
+    topics: &[String],
+    to: Place,
+    dry_run: bool,
+) -> Result<Outcome, Failure> {
+    let mut coordinator = Coordinator::new(name);
+    let (group, committed) = look(brokers, &mut coordinator)?;
+    if ![EMPTY, DEAD].contains(&group.group_state.as_str()) {
+        return Err(Failure::Refused(format!(
+            "group '{name}' has {} active member(s): stop them before resetting its offsets",
+            group.members.len()
+        )));
+    }
+    let known = by_topic(&committed);
+    let topics: BTreeSet<&String> =
+        if topics.is_empty() { known.keys().collect() } else { topics.iter().collect() };
+    if topics.is_empty() {
+        return Err(match group.group_state.as_str() {
+            DEAD => unknown(name),
+            _ => Failure::Refused(format!(
+                "group '{name}' has no committed offsets: specify a topic with --topic"
+            )),
+        });
+    }
+    let committed: BTreeMap<TopicPartition, i64> = committed.into_iter().collect();
+    let mut offsets = Vec::new();
+    for topic in topics {
+        let count = i32::try_from(brokers.leaders(topic)?.len()).unwrap_or(i32::MAX);
+        let partitions: Vec<i32> = (0..count).collect();
+        let extents = extents(brokers, topic, &partitions)?;
+        let places = resolve(brokers, topic, &extents, to)?;
+        offsets.extend(places.into_iter().map(|(index, offset)| ((topic.clone(), index), offset)));
+    }
+    let mut rows = Vec::new();
+    let mut json = Vec::new();
+    for (partition @ (topic, index), offset) in &offsets {
+        let before = committed.get(partition);
+        let told = before.map_or_else(|| "-".to_owned(), ToString::to_string);
+        rows.push(vec![topic.clone(), index.to_string(), told, offset.to_string()]);
+        json.push(json!({ "topic": topic, "partition": index, "from": before, "to": offset }));
+    }
+    if !dry_run && group.protocol_type.as_str() == SHARE {
+        coordinator.set_starts(brokers, &offsets)?;
+    } else if !dry_run {
+        let nobody = (&StrBytes::default(), -1);
+        if let Some(error) = coordinator.commit(brokers, nobody, &offsets)? {
+            let why = said(error.code(), None);
+            return Err(Failure::Refused(format!("cannot reset group '{name}': {why}")));
+        }
+    }
+    let verb = if dry_run { "would be reset" } else { "was reset" };
+    let text = format!(
+        "{}group {} {verb} to these offsets\n",
+        table(&["TOPIC", "PARTITION", "FROM", "TO"], &rows),
+        printable(name)
+    );
+    Ok(Outcome::done(text, json!({ "group": name, "offsets": json, "done": !dry_run })))
+}
+
+fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
+    let (mut deleted, mut refused) = (Vec::new(), Vec::<Value>::new());
+    for name in groups {
+        let request = DeleteGroupsRequest::default().with_groups_names(vec![group_id(name)]);
+        let code = |answer: &DeleteGroupsResponse| answer.results.first().map_or(0, |row| row.error_code);
+        let answer: DeleteGroupsResponse =
+            Coordinator::new(name).ask(brokers, ApiKey::DeleteGroups, &request, code)?;
+        let why = match ResponseError::try_from_code(code(&answer)) {
+            None => {
+                deleted.push(name);
+                continue;
+            }
+            Some(ResponseError::GroupIdNotFound) => "there is no such group".to_owned(),
+            Some(ResponseError::NonEmptyGroup) => "it has members: stop them first".to_owned(),
+            Some(error) => said(error.code(), None),
+        };
+        progress(&format!("cannot delete group '{name}': {why}"));
+        refused.push(json!({ "group": name, "reason": why }));
+    }
+    let text = deleted.iter().map(|name| format!("group {} is deleted\n", printable(name))).collect();
+    let is_well = refused.is_empty();
+    Ok(Outcome { text, json: json!({ "deleted": deleted, "refused": refused }), is_well })
+}
