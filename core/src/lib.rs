@@ -5,7 +5,7 @@
 //! ```text
 //! net/src/connection/reader.rs      reads a frame; the requests of a connection start in order
 //! core/src/handlers/dispatch.rs     decodes it and splits off the records without copying them
-//! core/src/handlers/produce.rs      builds one part (slice) per shard that owns requested partitions
+//! core/src/handlers/data/produce.rs      builds one part (slice) per shard that owns requested partitions
 //! core/src/runtime/router.rs        sends each slice to its shard
 //! core/src/runtime/pump.rs          one loop iteration: the shard receives the slice, then runs a step
 //! core/shard/src/lib.rs               `handle`, `serve`
@@ -21,12 +21,12 @@
 //! core/shard/src/clients/acks.rs      completes the request that waited for exactly this (index, term)
 //! core/shard/src/clients/produce.rs   replies once all batches of the slice are complete
 //! core/src/runtime/router.rs        returns the reply to the connection's shard
-//! core/src/handlers/produce.rs      collects the slices and encodes the response
+//! core/src/handlers/data/produce.rs      collects the slices and encodes the response
 //! net/src/connection/writer.rs      sends responses in request order, in one vectored write
 //! ```
 //! # Path of a fetch request
 //! ```text
-//! core/src/handlers/fetch.rs        splits the fetch session's partitions by owning shard; routed as above
+//! core/src/handlers/data/fetch.rs        splits the fetch session's partitions by owning shard; routed as above
 //! core/shard/src/clients/fetch/mod.rs  reads each partition; replies when there is enough data
 //! core/shard/src/partition/read.rs    returns the batches in memory, or their position in a segment file
 //! core/shard/src/turn.rs              with too little data, reads again when a high watermark advances

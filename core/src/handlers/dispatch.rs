@@ -18,13 +18,15 @@ use chronik_net::codec::{
     RequestHeader, Response, ResponseFrame, StrBytes, SupportedFeature, decode_request, encode_response,
 };
 
+use super::authorization::{self, Judged};
+use super::cluster::{changes, metadata_changes};
+use super::context::{Connection, HandlerContext};
+use super::data::{fetch, log_dirs, offsets, produce, producers};
+use super::groups::modern;
 use super::meter::Meter;
-use super::rights::{self, Judged};
-use super::service::{Connection, HandlerContext};
-use super::{
-    acls, changes, client_quotas, fetch, groups, log_dirs, login, metadata_changes, modern, offsets, produce,
-    producer_id, producers, software, tokens, transaction_admin, transactions, users,
-};
+use super::transactions::{producer_id, transaction_admin};
+use super::users::{acls, client_quotas, login, tokens};
+use super::{groups, software, transactions, users};
 use crate::coordinator::modern::Kind;
 use crate::metadata::command::{TRANSACTION_VERSION, TRANSACTION_VERSION_MAX};
 use crate::metadata::snapshot::{FinalizedFeatures, Snapshot};
@@ -220,7 +222,7 @@ fn slow(
     meter: Meter,
 ) -> Later {
     let access = connection.access(context, header.api.name());
-    let judged = rights::judge(&access, &context.router.snapshot(), header.api_version, request);
+    let judged = authorization::judge(&access, &context.router.snapshot(), header.api_version, request);
     let (request, refused) = match judged {
         Judged::Allowed(request) => (request, None),
         Judged::Partly(request, refused) => (request, Some(refused)),
@@ -238,7 +240,7 @@ fn slow(
             change.tell(&context.security.audit, &answer);
         }
         meter.tell(&mut answer);
-        frame(encode_response(&header, rights::finish(&access, answer, refused)))
+        frame(encode_response(&header, authorization::finish(&access, answer, refused)))
     })
 }
 

@@ -17,8 +17,8 @@ use chronik_net::codec::{RequestHeader, Response};
 use chronik_net::rt::clock;
 use chronik_security::quota::QuotaKey;
 
+use super::context::{Connection, HandlerContext};
 use super::dispatch::Later;
-use super::service::{Connection, HandlerContext};
 use crate::metadata::requests::{ControllerRequest, Mutator};
 use crate::metrics::ShardMetrics;
 use crate::security::quotas::Limits;

@@ -1,4 +1,8 @@
-//! Kafka request handlers, one file per API family. They run on the shard that owns the connection.
+//! Kafka request handlers. They run on the shard that owns the connection.
+//!
+//! [`service`] receives a connection's frames and [`dispatch`] decodes them. [`authorization`] checks the
+//! request, and the handler of its API builds the response: [`data`], [`groups`], [`transactions`], [`cluster`]
+//! or [`users`]. [`context`] holds the state that handlers work with.
 //!
 //! Responses that need only the metadata snapshot (Metadata, FindCoordinator, DescribeConfigs and similar)
 //! are built by pure functions `(snapshot, request, context) -> response`, so that they do not depend on
@@ -9,41 +13,19 @@
 //! the shard that owns the partition. Metadata changes wait for the active controller
 //! (`metadata::controller`).
 
-mod acls;
 pub mod affinity;
-mod changes;
-mod client_quotas;
+pub mod authorization;
 pub mod cluster;
-pub mod config_resources;
-pub mod configs;
-mod creation;
+pub mod context;
+pub mod data;
 pub mod dispatch;
-pub mod elections;
-pub mod fetch;
-pub mod fetch_session;
-pub mod find_coordinator;
 pub mod gather;
 pub mod groups;
-pub mod log_dirs;
-mod login;
-pub mod metadata;
-pub mod metadata_changes;
 pub mod meter;
-pub mod modern;
-pub mod offsets;
-pub mod produce;
-pub mod producer_id;
-pub mod producers;
-mod rights;
 pub mod service;
-pub mod settle;
 pub mod software;
-mod tokens;
-pub mod topic_partitions;
-pub mod topic_rights;
-pub mod transaction_admin;
 pub mod transactions;
-mod users;
+pub mod users;
 
 use std::collections::BTreeSet;
 

@@ -1,189 +1,23 @@
-//! The per-shard Kafka service: the state that a shard's connections share, and the path from request frames
-//! to responses.
+//! The per-shard Kafka service: the path from request frames to responses.
 //!
 //! It connects `chronik_net::connection`, which knows nothing about Kafka messages, with the handlers, which
 //! know nothing about sockets.
 
-use std::cell::RefCell;
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use chronik_net::codec::{ErrorCode, StrBytes, TopicRef};
-use chronik_net::connection::{self, Call, CloseReason, ConnectionInfo, ResponseBudget, Service, Slot};
+use chronik_net::connection::{self, Call, CloseReason, ConnectionInfo, Service, Slot};
 use chronik_net::rt::clock;
 use chronik_security::tls::{expires_at_s, principal};
-use chronik_wal::types::{RaftGroupId, ShardId};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
-use super::affinity::{self, Affinity};
+use super::context::{Connection, HandlerContext};
 use super::dispatch::{self, Done, Outcome, Started};
-use super::fetch_session::{PartitionKey, SessionCache, SessionParcel, TopicKey};
-use super::modern::delivery;
-use super::modern::sessions::{ShareSessions, UsedSessions};
-use super::topic_rights::TopicRights;
-use crate::metadata::names::is_internal;
-use crate::metadata::snapshot::{Snapshot, TopicView};
-use crate::metrics::ShardMetrics;
+use super::groups::modern::delivery;
 use crate::metrics::limits::Limit;
-use crate::metrics::security::Visit;
-use crate::runtime::links::NodeProbe;
-use crate::runtime::router::Router;
-use crate::security::NodeSecurity;
-use crate::security::access::Access;
 use crate::security::identity::Identity;
-use crate::security::login::Client;
-use crate::security::passwords::PasswordThread;
-use crate::security::quotas::ClientQuotas;
-use crate::shard::Shard;
-use crate::shard::message::HeaderTrust;
-
-/// The state that the handlers of one shard share.
-pub struct HandlerContext {
-    /// Routes requests to the shards.
-    pub router: Rc<Router>,
-    /// This thread's shard. Used only for [`Shard::renew`], which handles a group heartbeat directly. All
-    /// other requests go through the router.
-    pub own_shard: Weak<RefCell<Shard>>,
-    /// Checks whether other nodes are reachable.
-    pub node_probe: Box<dyn NodeProbe>,
-    /// This shard's metrics.
-    pub metrics: Arc<ShardMetrics>,
-    /// The metrics of all shards of the node, indexed by shard.
-    pub of_all: Vec<Arc<ShardMetrics>>,
-    /// The fetch sessions of the connections that are on this shard.
-    pub sessions: RefCell<SessionCache>,
-    /// Memory budget for the unsent responses of this shard's connections.
-    pub responses: Rc<ResponseBudget>,
-    /// The share sessions of the node.
-    pub share_sessions: Arc<ShareSessions>,
-    /// The node's authentication and authorization state.
-    pub security: Arc<NodeSecurity>,
-    /// Thread that hashes passwords. Present if a listener accepts plaintext passwords or delegation tokens
-    /// are enabled.
-    pub password_thread: Option<Rc<PasswordThread>>,
-    /// The data directory, for DescribeLogDirs.
-    pub data_dir: PathBuf,
-}
-
-/// Maximum load, in thousandths of a core, at which a shard still accepts connections from other shards.
-/// Above it, a connection stays where it is, because any shard can read requests, validate them and send
-/// responses.
-const JOIN_LOAD_MAX_PERMILLE: u64 = 700;
-
-impl HandlerContext {
-    /// Returns whether the load of `shard` is low enough for one more connection.
-    fn may_join(&self, shard: ShardId) -> bool {
-        let metrics = self.of_all.get(usize::from(shard.0));
-        metrics.is_some_and(|metrics| metrics.load_permille.get() <= JOIN_LOAD_MAX_PERMILLE)
-    }
-
-    /// Returns how many record bytes the memory budget currently allows in a response. With 0, the response
-    /// must contain no records.
-    #[must_use]
-    pub fn response_allowance(&self) -> u32 {
-        u32::try_from(self.responses.allowance()).unwrap_or(u32::MAX)
-    }
-
-    /// Updates the fetch session metrics.
-    pub fn count_sessions(&self) {
-        let mut sessions = self.sessions.borrow_mut();
-        self.metrics.fetch_sessions.set(sessions.sizes().0 as u64);
-        let lost = sessions.take_lost();
-        if lost > 0 {
-            self.metrics.limits.hit(Limit::FetchSessions, lost, clock::monotonic_ms());
-        }
-    }
-}
-
-/// The state of a connection. It moves from shard to shard with the connection.
-#[derive(Debug)]
-pub struct Connection {
-    /// Connection id.
-    pub id: u64,
-    /// The client's address.
-    pub peer: SocketAddr,
-    /// The client's host as shown in group descriptions.
-    pub host: StrBytes,
-    /// The listener that accepted the connection.
-    pub listener: Arc<str>,
-    /// The connection's entry in that listener's statistics.
-    visit: Visit,
-    /// The client's authentication state.
-    pub client: Client,
-    /// Client software name and version (ApiVersions v3 and later).
-    pub software: String,
-    /// Cached topic permissions.
-    pub rights: TopicRights,
-    /// Whether the client is known to write correct batch headers.
-    pub trust: HeaderTrust,
-    /// Id of the client's fetch session; 0 for none.
-    pub session_id: i32,
-    /// Holds the fetch session while the connection moves to another shard.
-    session: Option<SessionParcel>,
-    /// The client's share sessions.
-    pub share_sessions: UsedSessions,
-    /// The client's quotas.
-    pub quotas: ClientQuotas,
-    /// Time to mute the connection. Set while a request is dispatched and consumed immediately afterwards.
-    pub mute_ms: u64,
-    affinity: Affinity,
-    /// The shard that the connection should move to. Set while a request is dispatched and consumed
-    /// immediately afterwards.
-    destination: Option<ShardId>,
-}
-
-impl Connection {
-    /// Creates the state for a new connection.
-    #[must_use]
-    pub fn new(info: &ConnectionInfo, security: &NodeSecurity) -> Self {
-        Self {
-            id: info.id,
-            peer: info.peer,
-            host: format!("/{}", info.peer.ip()).into(),
-            listener: info.listener.clone(),
-            visit: security.audit.counts.visit(&info.listener),
-            client: Client::new(security.gate(&info.listener).cloned()),
-            software: String::new(),
-            rights: TopicRights::default(),
-            trust: HeaderTrust::Claimed,
-            session_id: 0,
-            session: None,
-            share_sessions: UsedSessions::default(),
-            quotas: ClientQuotas::default(),
-            mute_ms: 0,
-            affinity: Affinity::default(),
-            destination: None,
-        }
-    }
-
-    /// Returns the client's current permissions for a request of `api`. An unauthenticated client is treated
-    /// as the anonymous principal.
-    #[must_use]
-    pub fn access(&self, context: &HandlerContext, api: &'static str) -> Access {
-        let stranger;
-        let identity = match self.client.identity() {
-            Some(identity) => identity,
-            None => {
-                stranger = Identity::anonymous();
-                &stranger
-            }
-        };
-        let snapshot = context.router.snapshot();
-        Access::new(&context.security, &snapshot.security, identity, self.peer.ip(), api)
-    }
-
-    /// Records which shards a Produce, a Fetch or a stable group's heartbeat targets.
-    pub fn note_owners(&mut self, router: &Router, owners: impl Iterator<Item = ShardId>) {
-        if router.has_other_shards() {
-            let owner = affinity::sole(owners);
-            self.destination = self.affinity.note(router.shard(), owner, clock::monotonic_ms);
-        }
-    }
-}
 
 /// The service of one shard.
 pub struct BrokerService(pub Rc<HandlerContext>);
@@ -335,56 +169,4 @@ impl From<Outcome> for connection::Outcome {
             }
         }
     }
-}
-
-/// Returns the Raft group of a partition that a request names.
-///
-/// # Errors
-/// UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID, or INVALID_TOPIC_EXCEPTION for an internal topic unless
-/// `internal_allowed` is set.
-pub fn resolve(
-    snapshot: &Snapshot,
-    topic: &TopicRef,
-    partition: i32,
-    internal_allowed: bool,
-) -> Result<RaftGroupId, ErrorCode> {
-    let (view, unknown) = match topic {
-        TopicRef::Name(name) => (snapshot.topic(name), ErrorCode::UnknownTopicOrPartition),
-        TopicRef::Id(id) => (snapshot.topic_by_id(id), ErrorCode::UnknownTopicId),
-    };
-    let view = view.ok_or(unknown)?;
-    if !internal_allowed && is_internal(&view.name) {
-        return Err(ErrorCode::InvalidTopicException);
-    }
-    group_of(view, partition)
-}
-
-/// As [`resolve`], for a partition of a fetch session.
-///
-/// # Errors
-/// UNKNOWN_TOPIC_OR_PARTITION or UNKNOWN_TOPIC_ID.
-pub fn resolve_key(snapshot: &Snapshot, key: &PartitionKey) -> Result<RaftGroupId, ErrorCode> {
-    match &key.topic {
-        TopicKey::Name(name) => {
-            let name = std::str::from_utf8(name).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
-            resolve_name(snapshot, name, key.partition)
-        }
-        TopicKey::Id(id) => {
-            let view = snapshot.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?;
-            group_of(view, key.partition)
-        }
-    }
-}
-
-/// Returns the Raft group of a partition, given its topic's name.
-///
-/// # Errors
-/// UNKNOWN_TOPIC_OR_PARTITION.
-pub fn resolve_name(snapshot: &Snapshot, topic: &str, partition: i32) -> Result<RaftGroupId, ErrorCode> {
-    let view = snapshot.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    group_of(view, partition)
-}
-
-fn group_of(view: &TopicView, partition: i32) -> Result<RaftGroupId, ErrorCode> {
-    view.partition(partition).map(|partition| partition.group).ok_or(ErrorCode::UnknownTopicOrPartition)
 }

@@ -16,11 +16,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
+use super::cluster::configs::describe_configs;
 use super::cluster::describe_cluster;
-use super::configs::describe_configs;
-use super::find_coordinator::find_coordinator;
-use super::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
-use super::topic_partitions::describe_topic_partitions;
+use super::cluster::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
+use super::cluster::topic_partitions::describe_topic_partitions;
+use super::groups::find_coordinator::find_coordinator;
 use super::*;
 use crate::config::endpoint::Endpoint;
 use crate::config::layers::ConfigMap;
@@ -397,7 +397,7 @@ fn coordinators_are_the_leaders_of_the_offsets_topic() {
         found.iter().map(|row| (row.error_code, row.node_id.0)).collect::<Vec<_>>(),
         [(15, -1), (0, 1)]
     );
-    let named = super::find_coordinator::leaders(&world.snapshot(), &request, 4);
+    let named = super::groups::find_coordinator::leaders(&world.snapshot(), &request, 4);
     assert_eq!(named.iter().map(|leader| leader.node.0).collect::<Vec<_>>(), [3, 1]);
     let old = ask(&world, 0, 1, &["a"]).response;
     assert_eq!((old.error_code, old.node_id.0), (0, 3), "v0 must treat every key as a group id");

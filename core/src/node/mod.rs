@@ -43,7 +43,7 @@ use self::shard_task::ShardTask;
 use self::start::{Opened, StartError};
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
-use crate::handlers::service::Connection;
+use crate::handlers::context::Connection;
 use crate::runtime::links::Notice;
 use crate::runtime::pump::{Mail, Remaining};
 use crate::security::arrivals::ArrivalRates;

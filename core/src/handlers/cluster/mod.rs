@@ -1,6 +1,16 @@
 //! DescribeCluster (versions 0 to 2) and ListPartitionReassignments (version 0), served from the metadata
 //! snapshot.
 
+pub mod changes;
+pub mod config_resources;
+pub mod configs;
+pub mod creation;
+pub mod elections;
+pub mod metadata;
+pub mod metadata_changes;
+pub mod settle;
+pub mod topic_partitions;
+
 use bytes::Bytes;
 use chronik_net::codec::tags;
 use kafka_protocol::error::ResponseError;

@@ -19,9 +19,9 @@ use futures_lite::future::{block_on, poll_once};
 
 use super::{LISTENER, World};
 use crate::config::server::security::AuthorizationConfig;
+use crate::handlers::context::{Connection, HandlerContext};
+use crate::handlers::data::fetch_session::SessionCache;
 use crate::handlers::dispatch::{Done, Outcome, Started, dispatch};
-use crate::handlers::fetch_session::SessionCache;
-use crate::handlers::service::{Connection, HandlerContext};
 use crate::metadata::command::Command;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::links::NodeProbe;

@@ -1,0 +1,161 @@
+//! Authorization of requests that need one permission on the cluster and are denied as a whole.
+
+use chronik_net::codec::messages::alter_partition_reassignments_response::{
+    ReassignablePartitionResponse, ReassignableTopicResponse,
+};
+use chronik_net::codec::messages::alter_replica_log_dirs_response::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+};
+use chronik_net::codec::messages::describe_user_scram_credentials_response::DescribeUserScramCredentialsResult;
+use chronik_net::codec::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+use chronik_net::codec::messages::write_txn_markers_response::{
+    WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
+};
+use chronik_net::codec::messages::{
+    AddPartitionsToTxnResponse, AddRaftVoterResponse, AlterPartitionReassignmentsResponse,
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, DescribeLogDirsResponse, DescribeQuorumResponse,
+    DescribeUserScramCredentialsResponse, ElectLeadersRequest, ElectLeadersResponse,
+    ListConfigResourcesResponse, ListPartitionReassignmentsResponse, ProducerId, RemoveRaftVoterResponse,
+    TopicName, UnregisterBrokerResponse, UpdateFeaturesResponse, WriteTxnMarkersResponse,
+};
+use chronik_net::codec::{Request, Response, WriteTxnMarkersRequest};
+use chronik_security::acl::Operation;
+use kafka_protocol::ResponseError;
+
+use super::{Judge, Judged, message, sentence};
+use crate::handlers::users;
+use crate::handlers::users::{acls, client_quotas};
+
+const DENIED: ResponseError = ResponseError::ClusterAuthorizationFailed;
+
+/// First ElectLeaders version whose response has a top-level error.
+const ELECTION_ERROR_FROM: i16 = 1;
+
+impl Judge<'_> {
+    /// Authorizes a request that needs `operation` on the cluster.
+    pub(super) fn on_cluster(&self, operation: Operation, request: Request) -> Judged {
+        match self.access.may_on_cluster(operation) {
+            true => Judged::Allowed(request),
+            false => Judged::Refused(refused(&request, self.version)),
+        }
+    }
+}
+
+/// Builds the CLUSTER_AUTHORIZATION_FAILED response. Returns `None` for APIs that are not authorized here.
+fn refused(request: &Request, version: i16) -> Option<Response> {
+    use Response as R;
+    /// Builds a response or row with the error code and message set.
+    macro_rules! whole {
+        ($response:ty) => {
+            <$response>::default().with_error_code(DENIED.code()).with_error_message(message(DENIED))
+        };
+    }
+    let why = sentence(DENIED);
+    Some(match request {
+        Request::DescribeAcls(_) => R::DescribeAcls(acls::refused_listing(DENIED, why)),
+        Request::CreateAcls(request) => R::CreateAcls(acls::refused_creation(request, DENIED, why)),
+        Request::DeleteAcls(request) => R::DeleteAcls(acls::refused_deletion(request, DENIED, why)),
+        Request::DescribeUserScramCredentials(request) => {
+            let rows = request
+                .users
+                .iter()
+                .flatten()
+                .map(|user| whole!(DescribeUserScramCredentialsResult).with_user(user.name.clone()));
+            R::DescribeUserScramCredentials(
+                whole!(DescribeUserScramCredentialsResponse).with_results(rows.collect()),
+            )
+        }
+        Request::AlterUserScramCredentials(request) => {
+            R::AlterUserScramCredentials(users::refused(request, DENIED, why))
+        }
+        Request::DescribeClientQuotas(_) => {
+            R::DescribeClientQuotas(client_quotas::refused_listing(DENIED, why))
+        }
+        Request::AlterClientQuotas(request) => {
+            R::AlterClientQuotas(client_quotas::refused_change(request, DENIED, why))
+        }
+        Request::DescribeLogDirs(_) => {
+            R::DescribeLogDirs(DescribeLogDirsResponse::default().with_error_code(DENIED.code()))
+        }
+        Request::AlterReplicaLogDirs(request) => R::AlterReplicaLogDirs(moves(request)),
+        Request::DescribeQuorum(_) => R::DescribeQuorum(whole!(DescribeQuorumResponse)),
+        Request::ElectLeaders(request) => R::ElectLeaders(elections(request, version)),
+        Request::AlterPartitionReassignments(request) => {
+            let topics = request.topics.iter().map(|topic| {
+                let rows = topic.partitions.iter().map(|row| {
+                    whole!(ReassignablePartitionResponse).with_partition_index(row.partition_index)
+                });
+                ReassignableTopicResponse::default()
+                    .with_name(topic.name.clone())
+                    .with_partitions(rows.collect())
+            });
+            R::AlterPartitionReassignments(
+                whole!(AlterPartitionReassignmentsResponse).with_responses(topics.collect()),
+            )
+        }
+        Request::ListPartitionReassignments(_) => {
+            R::ListPartitionReassignments(whole!(ListPartitionReassignmentsResponse))
+        }
+        Request::ListConfigResources(_) => {
+            R::ListConfigResources(ListConfigResourcesResponse::default().with_error_code(DENIED.code()))
+        }
+        Request::UpdateFeatures(_) => R::UpdateFeatures(whole!(UpdateFeaturesResponse)),
+        Request::UnregisterBroker(_) => R::UnregisterBroker(whole!(UnregisterBrokerResponse)),
+        Request::AddRaftVoter(_) => R::AddRaftVoter(whole!(AddRaftVoterResponse)),
+        Request::RemoveRaftVoter(_) => R::RemoveRaftVoter(whole!(RemoveRaftVoterResponse)),
+        Request::WriteTxnMarkers(request) => R::WriteTxnMarkers(markers(request)),
+        Request::AddPartitionsToTxn(_) => {
+            R::AddPartitionsToTxn(AddPartitionsToTxnResponse::default().with_error_code(DENIED.code()))
+        }
+        _ => return None,
+    })
+}
+
+fn moves(request: &AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse {
+    let row = |partition: &i32| {
+        AlterReplicaLogDirPartitionResult::default()
+            .with_partition_index(*partition)
+            .with_error_code(DENIED.code())
+    };
+    let topics = request.dirs.iter().flat_map(|directory| &directory.topics).map(|topic| {
+        AlterReplicaLogDirTopicResult::default()
+            .with_topic_name(topic.name.clone())
+            .with_partitions(topic.partitions.iter().map(row).collect())
+    });
+    AlterReplicaLogDirsResponse::default().with_results(topics.collect())
+}
+
+fn elections(request: &ElectLeadersRequest, version: i16) -> ElectLeadersResponse {
+    let row = |partition: &i32| {
+        PartitionResult::default()
+            .with_partition_id(*partition)
+            .with_error_code(DENIED.code())
+            .with_error_message(message(DENIED))
+    };
+    let topics = request.topic_partitions.iter().flatten().map(|topic| {
+        ReplicaElectionResult::default()
+            .with_topic(topic.topic.clone())
+            .with_partition_result(topic.partitions.iter().map(row).collect())
+    });
+    let whole = if version >= ELECTION_ERROR_FROM { DENIED.code() } else { 0 };
+    ElectLeadersResponse::default().with_error_code(whole).with_replica_election_results(topics.collect())
+}
+
+fn markers(request: &WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+    let row = |partition: &i32| {
+        WritableTxnMarkerPartitionResult::default()
+            .with_partition_index(*partition)
+            .with_error_code(DENIED.code())
+    };
+    let markers = request.markers.iter().map(|marker| {
+        let topics = marker.topics.iter().map(|(topic, partitions)| {
+            WritableTxnMarkerTopicResult::default()
+                .with_name(TopicName(topic.clone()))
+                .with_partitions(partitions.iter().map(row).collect())
+        });
+        WritableTxnMarkerResult::default()
+            .with_producer_id(ProducerId(marker.producer_id))
+            .with_topics(topics.collect())
+    });
+    WriteTxnMarkersResponse::default().with_markers(markers.collect())
+}

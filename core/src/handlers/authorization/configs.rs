@@ -1,0 +1,98 @@
+//! Authorization of config requests. Topic and group configs need a permission on that resource; all others
+//! need one on the cluster.
+
+use chronik_net::codec::messages::alter_configs_response::AlterConfigsResourceResponse;
+use chronik_net::codec::messages::describe_configs_response::DescribeConfigsResult;
+use chronik_net::codec::messages::incremental_alter_configs_response::AlterConfigsResourceResponse as IncrementalRow;
+use chronik_net::codec::messages::{
+    AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+};
+use chronik_net::codec::{Request, Response, StrBytes};
+use chronik_security::acl::Operation;
+use kafka_protocol::ResponseError;
+
+use super::{Judge, Judged, message, take_denied};
+use crate::handlers::cluster::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
+use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
+
+impl Judge<'_> {
+    /// Returns whether the client may perform `operation` on the configs of a resource.
+    fn may_configure(&self, operation: Operation, kind: i8, name: &str) -> bool {
+        match kind {
+            RESOURCE_TOPIC => self.may_topic(operation, name),
+            RESOURCE_GROUP => self.may_group(operation, name),
+            RESOURCE_BROKER | RESOURCE_BROKER_LOGGER | RESOURCE_CLIENT_METRICS => {
+                self.access.may_on_cluster(operation)
+            }
+            // The handler rejects unknown resource types.
+            _ => true,
+        }
+    }
+
+    pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> Judged {
+        let denied = take_denied(&mut request.resources, |resource| {
+            self.may_configure(Operation::DescribeConfigs, resource.resource_type, &resource.resource_name)
+        });
+        let rows = denied.iter().map(|resource| {
+            let (code, message) = refusal(resource.resource_type);
+            DescribeConfigsResult::default()
+                .with_resource_type(resource.resource_type)
+                .with_resource_name(resource.resource_name.clone())
+                .with_error_code(code)
+                .with_error_message(message)
+        });
+        let refused = DescribeConfigsResponse::default().with_results(rows.collect());
+        Judged::in_parts(
+            (request.resources.len(), Request::DescribeConfigs(request)),
+            (denied.len(), Response::DescribeConfigs(refused)),
+        )
+    }
+
+    pub(super) fn alter_configs(&self, mut request: AlterConfigsRequest) -> Judged {
+        let denied = take_denied(&mut request.resources, |resource| {
+            self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
+        });
+        let rows = denied.iter().map(|resource| {
+            let (code, message) = refusal(resource.resource_type);
+            AlterConfigsResourceResponse::default()
+                .with_resource_type(resource.resource_type)
+                .with_resource_name(resource.resource_name.clone())
+                .with_error_code(code)
+                .with_error_message(message)
+        });
+        let refused = AlterConfigsResponse::default().with_responses(rows.collect());
+        Judged::in_parts(
+            (request.resources.len(), Request::AlterConfigs(request)),
+            (denied.len(), Response::AlterConfigs(refused)),
+        )
+    }
+
+    pub(super) fn alter_configs_incrementally(&self, mut request: IncrementalAlterConfigsRequest) -> Judged {
+        let denied = take_denied(&mut request.resources, |resource| {
+            self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
+        });
+        let rows = denied.iter().map(|resource| {
+            let (code, message) = refusal(resource.resource_type);
+            IncrementalRow::default()
+                .with_resource_type(resource.resource_type)
+                .with_resource_name(resource.resource_name.clone())
+                .with_error_code(code)
+                .with_error_message(message)
+        });
+        let refused = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
+        Judged::in_parts(
+            (request.resources.len(), Request::IncrementalAlterConfigs(request)),
+            (denied.len(), Response::IncrementalAlterConfigs(refused)),
+        )
+    }
+}
+
+fn refusal(kind: i8) -> (i16, Option<StrBytes>) {
+    let code = match kind {
+        RESOURCE_TOPIC => ResponseError::TopicAuthorizationFailed,
+        RESOURCE_GROUP => ResponseError::GroupAuthorizationFailed,
+        _ => ResponseError::ClusterAuthorizationFailed,
+    };
+    (code.code(), message(code))
+}

@@ -1,0 +1,204 @@
+//! Request authorization, which runs after a request is decoded and before any handler sees it.
+//!
+//! ```text
+//! request ─▶ judge ─┬─▶ authorized part ─▶ handler ─▶ visible results ─┬─▶ response
+//!                   └─▶ errors for the denied part ────────────────────┘
+//! ```
+//! Pure; runs on the connection's shard. The rules, error codes and order of checks are Kafka's: first the
+//! group or transactional id, then topics, then whether the resources exist.
+//!
+//! # Files
+//! - `cluster`: requests that need a permission on the cluster.
+//! - `topics`, `configs`, `groups`, `offsets` (committed offsets), `transactions`: requests that are
+//!   authorized per resource.
+//! - `merge`: assembles the response.
+//!
+//! # Invariants
+//! - Every API has a match arm in [`judge`], so a new API without a rule does not compile.
+//! - A topic is authorized by name, whether or not it exists. A topic id is resolved to its name first.
+//! - The handler acts on exactly the resources that were authorized here; it never resolves them to other
+//!   names.
+
+mod cluster;
+mod configs;
+mod groups;
+mod merge;
+pub mod modern;
+mod offsets;
+pub mod topic_rights;
+mod topics;
+mod transactions;
+
+use chronik_net::codec::{Request, Response, StrBytes};
+use chronik_security::acl::{Operation, ResourceType};
+use kafka_protocol::ResponseError;
+use uuid::Uuid;
+
+use crate::metadata::snapshot::Snapshot;
+use crate::security::access::Access;
+
+pub use merge::finish;
+
+/// The result of authorizing a request.
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant)] // The caller destructures it; it is never stored.
+pub enum Judged {
+    /// The whole request is allowed.
+    Allowed(Request),
+    /// The allowed part of the request, and the errors for the denied part, to be merged into the handler's
+    /// response.
+    Partly(Request, Response),
+    /// The whole request is denied, and the client gets this response. If there is no response (`None`), the
+    /// connection is closed.
+    Refused(Option<Response>),
+}
+
+/// The client's permissions and the cluster metadata for authorizing one request.
+struct Judge<'a> {
+    access: &'a Access,
+    snapshot: &'a Snapshot,
+    /// API version of the request.
+    version: i16,
+}
+
+/// Authorizes a request. If ACLs are disabled, everything is allowed at the cost of a single check.
+pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Request) -> Judged {
+    if !access.is_limited() {
+        return Judged::Allowed(request);
+    }
+    let judge = Judge { access, snapshot, version };
+    match request {
+        // Version discovery and authentication are open to every client.
+        Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
+            Judged::Allowed(request)
+        }
+        // These handlers authorize each topic themselves, because the result determines the topic's response
+        // rows, its records and whether it is auto-created.
+        Request::Produce(_)
+        | Request::Fetch(_)
+        | Request::Metadata(_)
+        | Request::DescribeTopicPartitions(_)
+        | Request::DescribeCluster(_) => Judged::Allowed(request),
+        // Authorized per group in `modern::rights`.
+        Request::Modern(_) => Judged::Allowed(request),
+        // The handler authorizes these, because the required permission depends on the token's owner.
+        Request::CreateDelegationToken(_)
+        | Request::RenewDelegationToken(_)
+        | Request::ExpireDelegationToken(_)
+        | Request::DescribeDelegationToken(_) => Judged::Allowed(request),
+
+        Request::DescribeAcls(_)
+        | Request::DescribeLogDirs(_)
+        | Request::DescribeQuorum(_)
+        | Request::DescribeUserScramCredentials(_)
+        | Request::ListPartitionReassignments(_) => judge.on_cluster(Operation::Describe, request),
+        Request::CreateAcls(_)
+        | Request::DeleteAcls(_)
+        | Request::AlterReplicaLogDirs(_)
+        | Request::ElectLeaders(_)
+        | Request::AlterPartitionReassignments(_)
+        | Request::AlterUserScramCredentials(_)
+        | Request::UpdateFeatures(_)
+        | Request::UnregisterBroker(_)
+        | Request::AddRaftVoter(_)
+        | Request::RemoveRaftVoter(_) => judge.on_cluster(Operation::Alter, request),
+        Request::DescribeClientQuotas(_) | Request::ListConfigResources(_) => {
+            judge.on_cluster(Operation::DescribeConfigs, request)
+        }
+        Request::AlterClientQuotas(_) => judge.on_cluster(Operation::AlterConfigs, request),
+        // An administrator may end a hanging transaction. In Kafka, all other markers come from brokers.
+        Request::WriteTxnMarkers(_) if access.has_on_cluster(Operation::Alter) => Judged::Allowed(request),
+        Request::WriteTxnMarkers(_) => judge.on_cluster(Operation::ClusterAction, request),
+
+        Request::ListOffsets(request) => judge.list_offsets(request),
+        Request::OffsetForLeaderEpoch(request) => judge.epoch_ends(request),
+        Request::DeleteRecords(request) => judge.delete_records(request),
+        Request::DescribeProducers(request) => judge.describe_producers(request),
+        Request::CreateTopics(request) => judge.create_topics(request),
+        Request::CreatePartitions(request) => judge.create_partitions(request),
+        Request::DeleteTopics(request) => judge.delete_topics(request),
+
+        Request::DescribeConfigs(request) => judge.describe_configs(request),
+        Request::AlterConfigs(request) => judge.alter_configs(request),
+        Request::IncrementalAlterConfigs(request) => judge.alter_configs_incrementally(request),
+
+        Request::FindCoordinator(request) => judge.find_coordinator(request),
+        Request::JoinGroup(request) => judge.join(request),
+        Request::SyncGroup(request) => judge.sync(request),
+        Request::Heartbeat(request) => judge.heartbeat(request),
+        Request::LeaveGroup(request) => judge.leave(request),
+        Request::DescribeGroups(request) => judge.describe_groups(request),
+        Request::DeleteGroups(request) => judge.delete_groups(request),
+        Request::OffsetCommit(request) => judge.commit_offsets(request),
+        Request::TxnOffsetCommit(request) => judge.commit_offsets_in_transaction(request),
+        Request::OffsetFetch(request) => judge.fetch_offsets(request),
+        Request::OffsetDelete(request) => judge.delete_offsets(request),
+
+        Request::InitProducerId(request) => judge.init_producer(request),
+        Request::AddPartitionsToTxn(request) => judge.add_partitions(request),
+        Request::AddOffsetsToTxn(request) => judge.add_offsets(request),
+        Request::EndTxn(request) => judge.end_transaction(request),
+        Request::DescribeTransactions(request) => judge.describe_transactions(request),
+
+        // The handler lists everything, and `merge` removes the entries that the client may not see.
+        Request::ListGroups(_) | Request::ListTransactions(_) => Judged::Allowed(request),
+    }
+}
+
+impl Judge<'_> {
+    fn may_topic(&self, operation: Operation, name: &str) -> bool {
+        self.access.may(operation, ResourceType::Topic, name)
+    }
+
+    fn may_group(&self, operation: Operation, id: &str) -> bool {
+        self.access.may(operation, ResourceType::Group, id)
+    }
+
+    fn may_transaction(&self, operation: Operation, id: &str) -> bool {
+        self.access.may(operation, ResourceType::TransactionalId, id)
+    }
+
+    /// Resolves a topic id to its name. If the id is unknown here, the caller must report it as unknown
+    /// rather than pass it to the handler. The handler might know the id a moment later, and would then act
+    /// on the topic without authorization.
+    fn name_of(&self, id: &Uuid) -> Option<&str> {
+        self.snapshot.names.get(id).map(|name| &**name)
+    }
+}
+
+/// Returns Kafka's message for an error, which clients show to users.
+fn sentence(code: ResponseError) -> &'static str {
+    match code {
+        ResponseError::TopicAuthorizationFailed => "Topic authorization failed.",
+        ResponseError::GroupAuthorizationFailed => "Group authorization failed.",
+        ResponseError::ClusterAuthorizationFailed => "Cluster authorization failed.",
+        ResponseError::TransactionalIdAuthorizationFailed => "Transactional Id authorization failed.",
+        ResponseError::UnknownTopicOrPartition => "This server does not host this topic-partition.",
+        ResponseError::UnknownTopicId => "This server does not host this topic ID.",
+        _ => "",
+    }
+}
+
+/// Returns [`sentence`] as a response's error message field.
+fn message(code: ResponseError) -> Option<StrBytes> {
+    Some(StrBytes::from_static_str(sentence(code)))
+}
+
+/// Removes the unauthorized parts of a request and returns them.
+fn take_denied<T>(parts: &mut Vec<T>, may: impl Fn(&T) -> bool) -> Vec<T> {
+    parts.extract_if(.., |part| !may(part)).collect()
+}
+
+impl Judged {
+    /// Builds the result from the numbers of allowed and denied parts.
+    fn in_parts((left, request): (usize, Request), (denied, refused): (usize, Response)) -> Self {
+        match (left, denied) {
+            (_, 0) => Self::Allowed(request),
+            (0, _) => Self::Refused(Some(refused)),
+            _ => Self::Partly(request, refused),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! Authorization of requests for one consumer, share or streams group, and filtering of their responses.
+//! Pure. As in Kafka, the permission on the group is checked first, then the permissions on its topics, and
+//! finally whether the group and topics exist.
+
+use chronik_net::codec::modern::{
+    AlteredStart, DeletedStarts, ModernRequest, ModernResponse, Name, Start, TopicRows,
+};
+use chronik_net::codec::{ErrorCode, Fault};
+use chronik_security::acl::{Operation, ResourceType};
+
+use crate::coordinator::modern::TopicSight;
+use crate::metadata::names::{check_topic_name, is_internal};
+use crate::security::access::Access;
+
+/// The authorization work that remains after the coordinator has replied.
+#[derive(Default)]
+pub(crate) struct Rest {
+    /// The client's authorized operations on the group, if requested.
+    operations: Option<i32>,
+    /// The unauthorized topics that were removed from the request, with their partitions.
+    denied: Vec<(Name, Vec<i32>)>,
+}
+
+impl TopicSight for Access {
+    fn sees(&self, topic: &str) -> bool {
+        Access::sees(self, Operation::Describe, ResourceType::Topic, topic)
+    }
+}
+
+pub(crate) fn check_group(access: &Access, operation: Operation, group: &str) -> Result<(), Fault> {
+    match access.may(operation, ResourceType::Group, group) {
+        true => Ok(()),
+        false => Err(Fault::new(ErrorCode::GroupAuthorizationFailed, "Group authorization failed.")),
+    }
+}
+
+fn topic_denied() -> Fault {
+    Fault::new(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed.")
+}
+
+fn check_topics<'a>(access: &Access, mut names: impl Iterator<Item = &'a Name>) -> Result<(), Fault> {
+    let may_all =
+        !access.is_limited() || names.all(|name| access.may(Operation::Describe, ResourceType::Topic, name));
+    if may_all { Ok(()) } else { Err(topic_denied()) }
+}
+
+/// Authorizes a request: either rejects it or removes its unauthorized parts.
+pub(crate) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -> Result<Rest, Fault> {
+    use ModernRequest as R;
+    let operation = match request {
+        R::ConsumerGroupDescribe(_)
+        | R::ShareGroupDescribe(_)
+        | R::StreamsGroupDescribe(_)
+        | R::DescribeShareGroupOffsets(_) => Operation::Describe,
+        R::DeleteShareGroupOffsets(_) => Operation::Delete,
+        _ => Operation::Read,
+    };
+    check_group(access, operation, group)?;
+    let is_denied = |operation, name: &str| !access.may(operation, ResourceType::Topic, name);
+    let mut rest = Rest::default();
+    match request {
+        R::ConsumerGroupHeartbeat(beat) => check_topics(access, beat.topic_names.iter().flatten())?,
+        R::ShareGroupHeartbeat(beat) => check_topics(access, beat.topic_names.iter().flatten())?,
+        R::StreamsGroupHeartbeat(beat) => {
+            let names = || beat.topology.iter().flat_map(|topology| topology.topics());
+            if let Some(name) = names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
+                return Err(Fault::new(
+                    ErrorCode::StreamsInvalidTopology,
+                    format!(
+                        "A topology cannot use {name}: it is an internal topic or an invalid topic name."
+                    ),
+                ));
+            }
+            check_topics(access, names())?;
+        }
+        R::ConsumerGroupDescribe(asked) | R::ShareGroupDescribe(asked) | R::StreamsGroupDescribe(asked) => {
+            rest.operations =
+                asked.include_authorized_operations.then(|| access.operations(ResourceType::Group, group));
+        }
+        R::DescribeShareGroupOffsets(asked) => {
+            for topics in asked.groups.iter_mut().flat_map(|group| &mut group.topics) {
+                rest.denied.extend(
+                    topics
+                        .extract_if(.., |row| is_denied(Operation::Describe, &row.of))
+                        .map(|row| (row.of, row.partitions)),
+                );
+            }
+        }
+        R::AlterShareGroupOffsets(asked) => {
+            let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+            rest.denied = denied
+                .map(|row| (row.topic_name, row.partitions.iter().map(|one| one.partition).collect()))
+                .collect();
+        }
+        R::DeleteShareGroupOffsets(asked) => {
+            let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
+            rest.denied = denied.map(|row| (row.topic_name, Vec::new())).collect();
+        }
+        // `delivery` authorizes these per partition.
+        R::ShareFetch(_) | R::ShareAcknowledge(_) => {}
+    }
+    Ok(rest)
+}
+
+impl Rest {
+    /// Filters the response for the client. A group is not described at all if it uses a topic that the
+    /// client may not describe.
+    pub(crate) fn finish(self, access: &Access, mut response: ModernResponse) -> ModernResponse {
+        match self.complete(access, &mut response) {
+            Ok(()) => response,
+            Err(fault) => response.failed(fault),
+        }
+    }
+
+    fn complete(self, access: &Access, response: &mut ModernResponse) -> Result<(), Fault> {
+        let tell = |fault: &Fault, operations: &mut i32| {
+            *operations = self.operations.filter(|_| fault.is_none()).unwrap_or(*operations)
+        };
+        match response {
+            ModernResponse::ConsumerGroupDescribe(all) => {
+                for group in &mut all.groups {
+                    tell(&group.fault, &mut group.authorized_operations);
+                    let rows = group
+                        .members
+                        .iter()
+                        .flat_map(|member| member.assignment.topics.iter().chain(&member.target.topics));
+                    check_topics(access, rows.map(|row| &row.topic_name))?;
+                }
+            }
+            ModernResponse::ShareGroupDescribe(all) => {
+                for group in &mut all.groups {
+                    tell(&group.fault, &mut group.authorized_operations);
+                    check_topics(
+                        access,
+                        group
+                            .members
+                            .iter()
+                            .flat_map(|member| &member.assignment.topics)
+                            .map(|row| &row.topic_name),
+                    )?;
+                }
+            }
+            ModernResponse::StreamsGroupDescribe(all) => {
+                for group in &mut all.groups {
+                    tell(&group.fault, &mut group.authorized_operations);
+                    for part in group.topology.iter().flat_map(|topology| &topology.subtopologies).flatten() {
+                        let internal =
+                            part.changelogs.iter().chain(&part.repartition_sources).map(|topic| &topic.name);
+                        check_topics(access, internal.chain(&part.sources).chain(&part.repartition_sinks))?;
+                    }
+                }
+            }
+            ModernResponse::DescribeShareGroupOffsets(all) => {
+                for group in all.groups.iter_mut().filter(|group| group.fault.is_none()) {
+                    group.topics.retain(|row| TopicSight::sees(access, &row.topic_name));
+                    group.topics.extend(self.rows(|partition, fault| Start {
+                        partition,
+                        start_offset: -1,
+                        leader_epoch: -1,
+                        lag: -1,
+                        fault,
+                    }));
+                }
+            }
+            ModernResponse::AlterShareGroupOffsets(answer) if answer.fault.is_none() => {
+                answer.topics.extend(self.rows(|partition, fault| AlteredStart { partition, fault }));
+            }
+            ModernResponse::DeleteShareGroupOffsets(answer) if answer.fault.is_none() => {
+                let row = |(topic_name, _)| DeletedStarts {
+                    topic_name,
+                    fault: topic_denied(),
+                    ..Default::default()
+                };
+                answer.topics.extend(self.denied.into_iter().map(row));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn rows<P: Default>(&self, row: fn(i32, Fault) -> P) -> impl Iterator<Item = TopicRows<P>> {
+        self.denied.iter().map(move |(name, numbers)| {
+            let partitions = numbers.iter().map(|number| row(*number, topic_denied())).collect();
+            TopicRows { topic_name: name.clone(), partitions, ..Default::default() }
+        })
+    }
+}

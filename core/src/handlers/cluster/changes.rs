@@ -1,0 +1,324 @@
+//! Audit log lines for changes made by clients: topics, configs, cluster membership, ACLs, users and quotas.
+//!
+//! A line is built from the request and from the per-entry results in its response, so that only changes that
+//! took effect are logged. Runs on the connection's shard, for admin requests only.
+//!
+//! Invariants:
+//! - No value that could be a secret is logged. For a config, only the name is logged, and for a password,
+//!   only the user and the mechanism.
+//! - Names supplied by clients are quoted, so that they cannot be mistaken for another part of the audit log.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::IpAddr;
+
+use chronik_net::codec::messages::create_acls_request::AclCreation;
+use chronik_net::codec::messages::delete_acls_response::DeleteAclsMatchingAcl;
+use chronik_net::codec::messages::{
+    AlterClientQuotasRequest, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, TopicName,
+};
+use chronik_net::codec::{Request, Response};
+use chronik_security::principal::Principal;
+use chronik_security::sasl::Mechanism;
+use kafka_protocol::ResponseError;
+
+use crate::handlers::context::Connection;
+use crate::metadata::controller::acls::binding;
+use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_TOPIC};
+use crate::security::audit::Audit;
+
+/// Maximum number of items per log line. Further items go on additional lines, so that a large request does
+/// not produce an equally long line.
+const IN_LINE_MAX: usize = 50;
+
+/// A change that a client has requested.
+pub struct Asked {
+    who: Principal,
+    from: IpAddr,
+    request: Request,
+}
+
+impl Asked {
+    /// Captures what is needed to log the changes of a request. Returns `None` if the request makes no
+    /// audited change.
+    #[must_use]
+    pub fn new(connection: &Connection, request: &Request) -> Option<Self> {
+        if !is_change(request) {
+            return None;
+        }
+        let identity = connection.client.identity();
+        let who = identity.map_or_else(Principal::anonymous, |identity| identity.principal.clone());
+        Some(Self { who, from: connection.peer.ip(), request: request.clone() })
+    }
+
+    /// Writes the changes that took effect to the audit log.
+    pub fn tell(&self, audit: &Audit, answer: &Response) {
+        let (what, things) = done(&self.request, answer);
+        for things in things.chunks(IN_LINE_MAX) {
+            audit.changed(&self.who, self.from, &format_args!("{what}: {}", things.join(", ")));
+        }
+    }
+}
+
+fn is_change(request: &Request) -> bool {
+    match request {
+        Request::CreateTopics(request) => !request.validate_only,
+        Request::CreatePartitions(request) => !request.validate_only,
+        Request::AlterConfigs(request) => !request.validate_only,
+        Request::IncrementalAlterConfigs(request) => !request.validate_only,
+        Request::AlterClientQuotas(request) => !request.validate_only,
+        Request::UpdateFeatures(request) => !request.validate_only,
+        Request::DeleteTopics(_)
+        | Request::AlterPartitionReassignments(_)
+        | Request::CreateAcls(_)
+        | Request::DeleteAcls(_)
+        | Request::AlterUserScramCredentials(_)
+        | Request::UnregisterBroker(_)
+        | Request::AddRaftVoter(_)
+        | Request::RemoveRaftVoter(_) => true,
+        _ => false,
+    }
+}
+
+/// Returns the action and the items that it was applied to.
+fn done(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
+    match (request, answer) {
+        (_, Response::CreateTopics(answer)) => {
+            let rows = answer.topics.iter().map(|row| (row.error_code, quoted(&row.name)));
+            ("topics created", made(rows))
+        }
+        (_, Response::DeleteTopics(answer)) => {
+            let name = |name: &Option<TopicName>| name.as_ref().map_or_else(String::new, |name| quoted(name));
+            let rows = answer.responses.iter().map(|row| (row.error_code, name(&row.name)));
+            ("topics deleted", made(rows))
+        }
+        (_, Response::CreatePartitions(answer)) => {
+            let rows = answer.results.iter().map(|row| (row.error_code, quoted(&row.name)));
+            ("partitions added to topics", made(rows))
+        }
+        (_, Response::AlterPartitionReassignments(answer)) => {
+            let rows = answer.responses.iter().flat_map(|topic| {
+                let partitions = topic.partitions.iter();
+                partitions
+                    .map(|row| (row.error_code, format!("{} {}", quoted(&topic.name), row.partition_index)))
+            });
+            ("partitions reassigned", made(rows.filter(|_| answer.error_code == 0)))
+        }
+        (Request::AlterConfigs(request), Response::AlterConfigs(answer)) => {
+            let rows = request.resources.iter().zip(&answer.responses).map(|(resource, row)| {
+                let names = resource.configs.iter().map(|config| &*config.name);
+                (row.error_code, configs(resource.resource_type, &resource.resource_name, names))
+            });
+            ("configs replaced", made(rows))
+        }
+        (Request::IncrementalAlterConfigs(request), Response::IncrementalAlterConfigs(answer)) => {
+            let rows = request.resources.iter().zip(&answer.responses).map(|(resource, row)| {
+                let names = resource.configs.iter().map(|config| &*config.name);
+                (row.error_code, configs(resource.resource_type, &resource.resource_name, names))
+            });
+            ("configs changed", made(rows))
+        }
+        _ => done_to_security(request, answer),
+    }
+}
+
+fn done_to_security(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
+    match (request, answer) {
+        (Request::CreateAcls(request), Response::CreateAcls(answer)) => {
+            let rows = request.creations.iter().zip(&answer.results);
+            ("ACLs created", made(rows.map(|(creation, row)| (row.error_code, acl(creation)))))
+        }
+        (_, Response::DeleteAcls(answer)) => {
+            let rows = answer.filter_results.iter().flat_map(|filter| &filter.matching_acls);
+            ("ACLs deleted", made(rows.map(|row| (row.error_code, acl(&as_creation(row))))))
+        }
+        (Request::AlterUserScramCredentials(request), Response::AlterUserScramCredentials(answer)) => {
+            ("passwords changed", passwords(request, answer))
+        }
+        (Request::AlterClientQuotas(request), Response::AlterClientQuotas(answer)) => {
+            let codes = answer.entries.iter().map(|row| row.error_code);
+            ("quotas changed", made(codes.zip(quotas(request))))
+        }
+        _ => done_to_members(request, answer),
+    }
+}
+
+fn done_to_members(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
+    let one = |code, what: String| made([(code, what)].into_iter());
+    match (request, answer) {
+        (Request::UnregisterBroker(request), Response::UnregisterBroker(answer)) => {
+            ("broker removed", one(answer.error_code, request.broker_id.0.to_string()))
+        }
+        (Request::AddRaftVoter(request), Response::AddRaftVoter(answer)) => {
+            ("voter added", one(answer.error_code, request.voter_id.to_string()))
+        }
+        (Request::RemoveRaftVoter(request), Response::RemoveRaftVoter(answer)) => {
+            ("voter removed", one(answer.error_code, request.voter_id.to_string()))
+        }
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(answer)) => {
+            let updates = request.feature_updates.iter();
+            let rows = updates.map(|one| {
+                (answer.error_code, format!("{} {}", quoted(&one.feature), one.max_version_level))
+            });
+            ("features changed", made(rows))
+        }
+        _ => ("", Vec::new()),
+    }
+}
+
+/// Takes items with their error codes and returns the items whose change took effect.
+fn made(rows: impl Iterator<Item = (i16, String)>) -> Vec<String> {
+    const LATE: i16 = 7;
+    debug_assert_eq!(LATE, ResponseError::RequestTimedOut.code());
+    let told = rows.filter_map(|(code, what)| match code {
+        0 => Some(what),
+        // The change is applied despite the timeout.
+        LATE => Some(format!("{what} (still pending when the response was sent)")),
+        _ => None,
+    });
+    told.collect()
+}
+
+fn quoted(name: &str) -> String {
+    format!("{name:?}")
+}
+
+fn configs<'a>(kind: i8, resource: &str, names: impl Iterator<Item = &'a str>) -> String {
+    let names: Vec<String> = names.map(quoted).collect();
+    let names = names.join(" ");
+    match (kind, resource) {
+        (RESOURCE_TOPIC, name) => format!("topic {name:?} ({names})"),
+        (RESOURCE_BROKER, "") => format!("all brokers ({names})"),
+        (RESOURCE_BROKER, name) => format!("broker {name:?} ({names})"),
+        (kind, name) => format!("resource {kind} {name:?} ({names})"),
+    }
+}
+
+/// Formats an ACL without quoting it. An accepted ACL has been validated, so its text cannot be mistaken for
+/// another log line.
+fn acl(creation: &AclCreation) -> String {
+    binding(creation).map_or_else(|why| why, |binding| binding.to_string())
+}
+
+fn as_creation(row: &DeleteAclsMatchingAcl) -> AclCreation {
+    AclCreation::default()
+        .with_resource_type(row.resource_type)
+        .with_resource_name(row.resource_name.clone())
+        .with_resource_pattern_type(row.pattern_type)
+        .with_principal(row.principal.clone())
+        .with_host(row.host.clone())
+        .with_operation(row.operation)
+        .with_permission_type(row.permission_type)
+}
+
+fn passwords(
+    request: &AlterUserScramCredentialsRequest,
+    answer: &AlterUserScramCredentialsResponse,
+) -> Vec<String> {
+    let codes: BTreeMap<&str, i16> = answer.results.iter().map(|row| (&*row.user, row.error_code)).collect();
+    let row = |user: &str, mechanism: i8, what: &str| {
+        let known = Mechanism::ALL.into_iter().find(|known| known.code() == Some(mechanism));
+        codes.get(user).map(|code| (*code, format!("{user:?} {} {what}", known.map_or("", Mechanism::name))))
+    };
+    let deleted = request.deletions.iter().filter_map(|one| row(&one.name, one.mechanism, "deleted"));
+    let set = request.upsertions.iter().filter_map(|one| row(&one.name, one.mechanism, "set"));
+    made(deleted.chain(set))
+}
+
+fn quotas(request: &AlterClientQuotasRequest) -> impl Iterator<Item = String> {
+    request.entries.iter().map(|entry| {
+        let mut text = String::new();
+        for part in &entry.entity {
+            let name = part.entity_name.as_deref().map_or_else(|| "<default>".to_owned(), quoted);
+            _ = write!(text, "{} {name} ", part.entity_type);
+        }
+        let ops = entry.ops.iter().map(|op| match op.remove {
+            true => format!("no {}", op.key),
+            false => format!("{}={}", op.key, op.value),
+        });
+        text + &format!("({})", ops.collect::<Vec<_>>().join(" "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_net::codec::StrBytes;
+    use chronik_net::codec::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
+    use chronik_net::codec::messages::alter_client_quotas_response::EntryData as AlteredEntry;
+    use chronik_net::codec::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
+    use chronik_net::codec::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
+    use chronik_net::codec::messages::create_topics_response::CreatableTopicResult;
+    use chronik_net::codec::messages::incremental_alter_configs_request::{
+        AlterConfigsResource, AlterableConfig,
+    };
+    use chronik_net::codec::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
+    use chronik_net::codec::messages::{
+        AlterClientQuotasResponse, CreateTopicsRequest, CreateTopicsResponse, IncrementalAlterConfigsRequest,
+        IncrementalAlterConfigsResponse,
+    };
+
+    use super::*;
+
+    fn text(text: &str) -> StrBytes {
+        StrBytes::from_string(text.to_owned())
+    }
+
+    #[test]
+    fn logs_only_changes_that_took_effect() {
+        let row = |name, code| {
+            CreatableTopicResult::default().with_name(TopicName(text(name))).with_error_code(code)
+        };
+        let answer =
+            CreateTopicsResponse::default().with_topics(vec![row("a", 0), row("b", 36), row("c", 7)]);
+        let request = Request::CreateTopics(CreateTopicsRequest::default());
+        let (what, things) = done(&request, &Response::CreateTopics(answer));
+        assert_eq!(what, "topics created");
+        assert_eq!(things, [r#""a""#, r#""c" (still pending when the response was sent)"#]);
+        assert!(is_change(&request));
+        assert!(!is_change(&Request::CreateTopics(CreateTopicsRequest::default().with_validate_only(true))));
+    }
+
+    #[test]
+    fn logs_config_names_and_users_but_no_secrets() {
+        let config =
+            AlterableConfig::default().with_name(text("x.password")).with_value(Some(text("secret")));
+        let resource = AlterConfigsResource::default().with_resource_type(4).with_configs(vec![config]);
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let answer = IncrementalAlterConfigsResponse::default()
+            .with_responses(vec![AlterConfigsResourceResponse::default()]);
+        let told =
+            done(&Request::IncrementalAlterConfigs(request), &Response::IncrementalAlterConfigs(answer));
+        assert_eq!(told, ("configs changed", vec![r#"all brokers ("x.password")"#.to_owned()]));
+
+        let set = |user| {
+            ScramCredentialUpsertion::default()
+                .with_name(text(user))
+                .with_mechanism(2)
+                .with_salted_password(b"secret".as_slice().into())
+        };
+        let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![set("a\n"), set("b")]);
+        let row = |user, code| {
+            AlterUserScramCredentialsResult::default().with_user(text(user)).with_error_code(code)
+        };
+        let answer =
+            AlterUserScramCredentialsResponse::default().with_results(vec![row("a\n", 0), row("b", 93)]);
+        let told =
+            done(&Request::AlterUserScramCredentials(request), &Response::AlterUserScramCredentials(answer));
+        assert_eq!(told, ("passwords changed", vec![r#""a\n" SCRAM-SHA-512 set"#.to_owned()]));
+    }
+
+    #[test]
+    fn logs_quotas_with_their_entity() {
+        let part = |kind, name: Option<&str>| {
+            EntityData::default().with_entity_type(text(kind)).with_entity_name(name.map(text))
+        };
+        let entry = EntryData::default()
+            .with_entity(vec![part("user", Some("a")), part("client-id", None)])
+            .with_ops(vec![OpData::default().with_key(text("rate")).with_value(1.5)]);
+        let request =
+            Request::AlterClientQuotas(AlterClientQuotasRequest::default().with_entries(vec![entry]));
+        let answer = AlterClientQuotasResponse::default().with_entries(vec![AlteredEntry::default()]);
+        let told = done(&request, &Response::AlterClientQuotas(answer));
+        assert_eq!(told.1, [r#"user "a" client-id <default> (rate=1.5)"#]);
+    }
+}

@@ -1,0 +1,203 @@
+//! Creates many topics in chunks. The next chunk is requested once the topics of the previous chunk exist and
+//! either have leaders or will not get any soon.
+//!
+//! Without chunks, planning and applying a thousand topics at once can block shard 0 of every node. When CPU
+//! is scarce, this takes longer than the other nodes wait for a heartbeat. The active controller then loses
+//! its leadership, and its successor starts over. With chunks, each step is short, and new Raft groups are
+//! created no faster than the nodes can elect their leaders.
+//!
+//! Each chunk is a separate controller request with its own id (core/docs/safety.md, rule 21), so none is
+//! executed twice. To the client, it still behaves as a single request. All entries with a duplicate name are
+//! rejected together. A request that exceeds a limit is sent unsplit, so that it is rejected as a whole.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use chronik_net::codec::messages::create_topics_request::CreatableTopic;
+use chronik_net::codec::messages::create_topics_response::CreatableTopicResult;
+use chronik_net::codec::messages::{CreateTopicsRequest, CreateTopicsResponse};
+use chronik_net::rt::clock;
+use kafka_protocol::ResponseError;
+
+use super::metadata_changes::ask;
+use crate::config::broker::BrokerConfig;
+use crate::handlers::context::HandlerContext;
+use crate::handlers::meter::Meter;
+use crate::metadata::controller::topics::partitions_of;
+use crate::metadata::controller::{REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX};
+use crate::shard::controller::{ControllerReply, ControllerRequest};
+
+/// Maximum number of partitions per chunk, unless a single topic has more. Planning a chunk takes a few
+/// milliseconds in a debug build.
+const PIECE_PARTITIONS: usize = 64;
+
+/// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
+const QUOTA_EXCEEDED_FROM: i16 = 6;
+
+/// Handles a CreateTopics request.
+pub(crate) async fn create_topics(
+    context: &Rc<HandlerContext>,
+    request: CreateTopicsRequest,
+    version: i16,
+    meter: &Meter,
+) -> CreateTopicsResponse {
+    let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0);
+    let deadline_ms = clock::monotonic_ms() + u64::from(timeout_ms);
+    let pieces = pieces(request, &context.router.snapshot().config);
+    let mut response = CreateTopicsResponse::default();
+    for piece in pieces {
+        // If no time is left, the chunk is rejected and none of its topics are created.
+        let asked = ControllerRequest::CreateTopics(piece.clone());
+        let asked = meter.limited(asked, version >= QUOTA_EXCEEDED_FROM);
+        match ask(context, asked, left_until(deadline_ms)).await {
+            ControllerReply::CreateTopics(made) => {
+                response.throttle_time_ms = response.throttle_time_ms.max(made.throttle_time_ms);
+                response.topics.extend(made.topics);
+            }
+            ControllerReply::Refused(code, _) => response.topics.extend(failed(&piece, code)),
+            _ => response.topics.extend(failed(&piece, ResponseError::NotController)),
+        }
+    }
+    response
+}
+
+/// Auto-creates missing topics that a client has named. Returns the topics that cannot be created, with their
+/// errors.
+pub(crate) async fn auto_create(
+    context: &Rc<HandlerContext>,
+    names: &[String],
+    timeout_ms: u32,
+) -> Vec<(String, ResponseError)> {
+    let deadline_ms = clock::monotonic_ms() + u64::from(timeout_ms);
+    let partitions = usize::try_from(context.router.snapshot().config.num_partitions).unwrap_or(1).max(1);
+    let mut failed = Vec::new();
+    // If a topic is not created in time, the client requests it again.
+    for piece in names.chunks((PIECE_PARTITIONS / partitions).max(1)) {
+        let left_ms = left_until(deadline_ms);
+        if left_ms == 0 {
+            break;
+        }
+        if let ControllerReply::AutoCreate(rows) =
+            ask(context, ControllerRequest::AutoCreate(piece.to_vec()), left_ms).await
+        {
+            failed.extend(rows);
+        }
+    }
+    failed
+}
+
+/// Returns the milliseconds left until the deadline.
+fn left_until(deadline_ms: u64) -> u32 {
+    u32::try_from(deadline_ms.saturating_sub(clock::monotonic_ms())).unwrap_or(u32::MAX)
+}
+
+/// Returns a result with the given error for each topic in the request.
+pub(crate) fn failed(request: &CreateTopicsRequest, code: ResponseError) -> Vec<CreatableTopicResult> {
+    let row = |topic: &CreatableTopic| {
+        CreatableTopicResult::default().with_name(topic.name.clone()).with_error_code(code.code())
+    };
+    request.topics.iter().map(row).collect()
+}
+
+/// Splits a request into chunks. Returns a single chunk if splitting would not help, or if the request must
+/// be validated as a whole.
+fn pieces(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<CreateTopicsRequest> {
+    let partitions = |topic: &CreatableTopic| partitions_of(topic, config);
+    let all = request.topics.iter().map(partitions).fold(0, usize::saturating_add);
+    let values = request.topics.iter().flat_map(|topic| &topic.configs).flat_map(|config| &config.value);
+    let config_bytes: usize = values.map(|value| value.len()).sum();
+    let is_whole = request.validate_only
+        || request.timeout_ms <= 0
+        || all <= PIECE_PARTITIONS
+        || all > REQUEST_PARTITIONS_MAX
+        || config_bytes > REQUEST_CONFIG_BYTES_MAX;
+    if is_whole {
+        return vec![request];
+    }
+    let mut counts = BTreeMap::new();
+    request.topics.iter().for_each(|topic| *counts.entry(topic.name.clone()).or_insert(0) += 1);
+    let topics = std::mem::take(&mut request.topics);
+    let (singles, repeated): (Vec<_>, Vec<_>) =
+        topics.into_iter().partition(|topic| counts[&topic.name] == 1);
+    let mut cut: Vec<Vec<CreatableTopic>> = Vec::new();
+    let mut room = 0;
+    for topic in singles {
+        let needed = partitions(&topic).max(1);
+        match cut.last_mut().filter(|_| needed <= room) {
+            Some(piece) => piece.push(topic),
+            None => {
+                room = PIECE_PARTITIONS;
+                cut.push(vec![topic]);
+            }
+        }
+        room = room.saturating_sub(needed);
+    }
+    cut.extend((!repeated.is_empty()).then_some(repeated));
+    cut.into_iter().map(|topics| request.clone().with_topics(topics)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_net::codec::StrBytes;
+    use chronik_net::codec::messages::TopicName;
+    use chronik_net::codec::messages::create_topics_request::CreatableTopicConfig;
+
+    use super::*;
+    use crate::config::layers::BrokerLayers;
+
+    fn topic(name: &str, partitions: i32) -> CreatableTopic {
+        let name = TopicName(StrBytes::from_string(name.to_owned()));
+        CreatableTopic::default().with_name(name).with_num_partitions(partitions)
+    }
+
+    fn request(topics: Vec<CreatableTopic>) -> CreateTopicsRequest {
+        CreateTopicsRequest::default().with_topics(topics).with_timeout_ms(30_000)
+    }
+
+    fn cut(request: CreateTopicsRequest) -> Vec<Vec<String>> {
+        let names = |piece: &CreateTopicsRequest| {
+            assert_eq!(piece.timeout_ms, 30_000);
+            piece.topics.iter().map(|topic| topic.name.to_string()).collect()
+        };
+        pieces(request, &BrokerConfig::resolve(&BrokerLayers::default())).iter().map(names).collect()
+    }
+
+    #[test]
+    fn splits_only_large_requests_and_keeps_their_order() {
+        let many = |count: usize| request((0..count).map(|n| topic(&format!("t{n:04}"), 1)).collect());
+        assert_eq!(cut(many(64)).len(), 1);
+        let pieces = cut(many(1_000));
+        assert!(pieces.iter().all(|piece| piece.len() <= PIECE_PARTITIONS));
+        assert_eq!(pieces.len(), 16);
+        let names: Vec<String> = pieces.concat();
+        assert_eq!(names.len(), 1_000);
+        assert!(names.is_sorted());
+    }
+
+    #[test]
+    fn large_topics_get_their_own_chunk_and_duplicate_names_stay_together() {
+        let topics = vec![
+            topic("a", 100),
+            topic("twice", 1),
+            topic("b", 40),
+            topic("c", 24),
+            topic("d", -1),
+            topic("twice", 1),
+        ];
+        assert_eq!(cut(request(topics)), [vec!["a"], vec!["b", "c"], vec!["d"], vec!["twice", "twice"]]);
+    }
+
+    #[test]
+    fn does_not_split_requests_that_must_be_validated_as_a_whole() {
+        let many = |partitions: i32| request(vec![topic("a", partitions), topic("b", partitions)]);
+        assert_eq!(cut(many(50)).len(), 2);
+        assert_eq!(cut(many(5_001)).len(), 1, "a request over the partition limit must not be split");
+        assert_eq!(cut(many(50).with_validate_only(true)).len(), 1);
+        let long = StrBytes::from_string("x".repeat(REQUEST_CONFIG_BYTES_MAX / 2 + 1));
+        let mut large = many(50);
+        large.topics.iter_mut().for_each(|topic| {
+            topic.configs = vec![CreatableTopicConfig::default().with_value(Some(long.clone()))];
+        });
+        assert_eq!(cut(large).len(), 1, "a request over the config size limit must not be split");
+    }
+}

@@ -1,0 +1,363 @@
+//! Metadata APIs: reads that are served from the metadata snapshot, and changes that go to the active
+//! controller.
+//!
+//! Runs on the connection's shard. A change waits until it is committed. A Metadata request that auto-creates
+//! topics waits for them and then rebuilds its response.
+
+use std::rc::Rc;
+
+use chronik_net::codec::messages::alter_configs_response::AlterConfigsResourceResponse;
+use chronik_net::codec::messages::create_partitions_response::CreatePartitionsTopicResult;
+use chronik_net::codec::messages::delete_topics_response::DeletableTopicResult;
+use chronik_net::codec::messages::incremental_alter_configs_response::AlterConfigsResourceResponse as IncrementalRow;
+use chronik_net::codec::messages::{
+    AddRaftVoterResponse, AlterConfigsResponse, AlterPartitionReassignmentsResponse,
+    CreatePartitionsResponse, DeleteTopicsResponse, FindCoordinatorRequest, IncrementalAlterConfigsResponse,
+    RemoveRaftVoterResponse, UnregisterBrokerResponse, UpdateFeaturesResponse,
+};
+use chronik_net::codec::{
+    ErrorCode, MetadataBroker, MetadataHead, MetadataPartition, MetadataRequest, MetadataTopic,
+    MetadataWriter, Request, RequestHeader, Response,
+};
+use chronik_wal::types::ShardId;
+use kafka_protocol::ResponseError;
+
+use super::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
+use super::settle::{LEADERS_MAX, settle};
+use super::{config_resources, configs, creation, elections, topic_partitions};
+use crate::handlers::cluster;
+use crate::handlers::context::HandlerContext;
+use crate::handlers::data::log_dirs;
+use crate::handlers::groups::find_coordinator;
+use crate::handlers::meter::Meter;
+use crate::metadata::controller::AdminResponse;
+use crate::security::access::Access;
+use crate::shard::controller::{ControllerReply, ControllerRequest, quorum};
+use crate::shard::message::{Reply, Request as Question};
+
+/// Maximum time that a request waits for auto-created topics.
+pub(crate) const AUTO_CREATE_MS: u32 = 5_000;
+
+/// Timeout for changes whose request has no timeout field, such as config changes.
+pub(crate) const ALTER_MS: u32 = 30_000;
+
+/// Maximum time that DescribeQuorum waits for an active controller.
+const QUORUM_MS: u32 = 2_000;
+
+/// First versions whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
+const DELETION_QUOTA_FROM: i16 = 5;
+const PARTITIONS_QUOTA_FROM: i16 = 3;
+
+/// Handles a metadata request. Returns `None` if the protocol has no suitable response and the connection
+/// must be closed.
+pub async fn answer(
+    context: Rc<HandlerContext>,
+    header: &RequestHeader,
+    listener: &str,
+    access: &Access,
+    meter: &Meter,
+    request: Request,
+) -> Option<Response> {
+    let version = header.api_version;
+    let snapshot = context.router.snapshot();
+    Some(match request {
+        Request::Metadata(request) => {
+            return answer_metadata(&context, header, listener, access, request).await;
+        }
+        Request::FindCoordinator(request) => find(&context, request, version, listener).await,
+        Request::DescribeCluster(request) => {
+            Response::DescribeCluster(cluster::describe_cluster(&snapshot, &request, listener, access))
+        }
+        Request::DescribeTopicPartitions(request) => Response::DescribeTopicPartitions(
+            match topic_partitions::describe_topic_partitions(&snapshot, &request, listener, access) {
+                Ok(response) => response,
+                Err(_) if request.topics.is_empty() => return None,
+                Err(code) => topic_partitions::refused(&request, code),
+            },
+        ),
+        Request::DescribeConfigs(request) => {
+            Response::DescribeConfigs(configs::describe_configs(&snapshot, &request))
+        }
+        Request::ListConfigResources(request) => Response::ListConfigResources(
+            config_resources::list_config_resources(&snapshot, &request, version, listener),
+        ),
+        Request::AlterReplicaLogDirs(request) => Response::AlterReplicaLogDirs(
+            log_dirs::alter_replica_log_dirs(&snapshot, &log_dirs::directory(&context), &request),
+        ),
+        Request::ListPartitionReassignments(request) => {
+            Response::ListPartitionReassignments(cluster::list_reassignments(&snapshot, &request))
+        }
+        Request::ElectLeaders(request) => elections::elect(&context, request).await,
+        request => change(&context, version, meter, request).await?,
+    })
+}
+
+/// Sends a metadata change to the active controller.
+async fn change(
+    context: &Rc<HandlerContext>,
+    version: i16,
+    meter: &Meter,
+    request: Request,
+) -> Option<Response> {
+    let timeout = |timeout_ms: i32| u32::try_from(timeout_ms).unwrap_or(0);
+    let (request, original, timeout_ms) = match request {
+        Request::CreateTopics(request) => {
+            let response = creation::create_topics(context, request, version, meter).await;
+            return Some(Response::CreateTopics(response));
+        }
+        Request::DeleteTopics(request) => {
+            let timeout_ms = timeout(request.timeout_ms);
+            let asked = ControllerRequest::DeleteTopics(request.clone(), version);
+            let asked = meter.limited(asked, version >= DELETION_QUOTA_FROM);
+            (asked, Request::DeleteTopics(request), timeout_ms)
+        }
+        Request::CreatePartitions(request) => {
+            let timeout_ms = timeout(request.timeout_ms);
+            let asked = ControllerRequest::CreatePartitions(request.clone());
+            let asked = meter.limited(asked, version >= PARTITIONS_QUOTA_FROM);
+            (asked, Request::CreatePartitions(request), timeout_ms)
+        }
+        Request::AlterConfigs(request) => {
+            (ControllerRequest::AlterConfigs(request.clone()), Request::AlterConfigs(request), ALTER_MS)
+        }
+        Request::IncrementalAlterConfigs(request) => {
+            let asked = ControllerRequest::IncrementalAlterConfigs(request.clone());
+            (asked, Request::IncrementalAlterConfigs(request), ALTER_MS)
+        }
+        request => return change_cluster(context, version, request).await,
+    };
+    Some(match ask(context, request, timeout_ms).await {
+        ControllerReply::DeleteTopics(response) => Response::DeleteTopics(response),
+        ControllerReply::CreatePartitions(response) => Response::CreatePartitions(response),
+        ControllerReply::AlterConfigs(response) => Response::AlterConfigs(response),
+        ControllerReply::IncrementalAlterConfigs(response) => Response::IncrementalAlterConfigs(response),
+        ControllerReply::Refused(code, _) => refused(&original, code)?,
+        _ => refused(&original, ResponseError::NotController)?,
+    })
+}
+
+/// Sends a request about replica assignments, cluster membership or features to the active controller. Each
+/// of these responses has a top-level error.
+async fn change_cluster(context: &Rc<HandlerContext>, version: i16, request: Request) -> Option<Response> {
+    let timeout = |timeout_ms: i32| u32::try_from(timeout_ms).unwrap_or(0);
+    let (asked, timeout_ms) = match request.clone() {
+        Request::AlterPartitionReassignments(request) => {
+            let timeout_ms = timeout(request.timeout_ms);
+            (ControllerRequest::Reassign(request), timeout_ms)
+        }
+        Request::AddRaftVoter(request) => {
+            let timeout_ms = timeout(request.timeout_ms);
+            (ControllerRequest::AddVoter(request), timeout_ms)
+        }
+        Request::RemoveRaftVoter(request) => (ControllerRequest::RemoveVoter(request), ALTER_MS),
+        Request::UnregisterBroker(request) => (ControllerRequest::UnregisterBroker(request), ALTER_MS),
+        Request::UpdateFeatures(request) => {
+            let timeout_ms = timeout(request.timeout_ms);
+            (ControllerRequest::UpdateFeatures(request, version), timeout_ms)
+        }
+        Request::DescribeQuorum(request) => (ControllerRequest::DescribeQuorum(request), QUORUM_MS),
+        _ => return None,
+    };
+    let response = match ask(context, asked, timeout_ms).await {
+        ControllerReply::Reassign(response) => Response::AlterPartitionReassignments(response),
+        ControllerReply::UnregisterBroker(response) => Response::UnregisterBroker(response),
+        ControllerReply::UpdateFeatures(response) => Response::UpdateFeatures(response),
+        ControllerReply::AddVoter(response) => Response::AddRaftVoter(response),
+        ControllerReply::RemoveVoter(response) => Response::RemoveRaftVoter(response),
+        ControllerReply::DescribeQuorum(response) => {
+            Response::DescribeQuorum(quorum::for_version(response, version))
+        }
+        ControllerReply::Refused(code, _) => refused_whole(context, &request, code)?,
+        _ => refused_whole(context, &request, ResponseError::NotController)?,
+    };
+    Some(response)
+}
+
+/// Builds the response for an API with a top-level error when no active controller handled the request.
+fn refused_whole(context: &Rc<HandlerContext>, request: &Request, code: ResponseError) -> Option<Response> {
+    Some(match request {
+        Request::AlterPartitionReassignments(request) => {
+            let factor = request.allow_replication_factor_change;
+            let response =
+                AlterPartitionReassignmentsResponse::default().with_allow_replication_factor_change(factor);
+            Response::AlterPartitionReassignments(failed(response, code))
+        }
+        Request::UpdateFeatures(_) => {
+            Response::UpdateFeatures(failed(UpdateFeaturesResponse::default(), code))
+        }
+        Request::AddRaftVoter(_) => Response::AddRaftVoter(failed(AddRaftVoterResponse::default(), code)),
+        Request::RemoveRaftVoter(_) => {
+            Response::RemoveRaftVoter(failed(RemoveRaftVoterResponse::default(), code))
+        }
+        Request::UnregisterBroker(_) => {
+            Response::UnregisterBroker(failed(UnregisterBrokerResponse::default(), code))
+        }
+        Request::DescribeQuorum(request) => {
+            Response::DescribeQuorum(quorum::describe(None, &context.router.snapshot(), request))
+        }
+        _ => return None,
+    })
+}
+
+fn failed<R: AdminResponse>(mut response: R, code: ResponseError) -> R {
+    response.fail(code);
+    response
+}
+
+pub(crate) async fn ask(
+    context: &Rc<HandlerContext>,
+    request: ControllerRequest,
+    timeout_ms: u32,
+) -> ControllerReply {
+    let question = Question::Controller { request: Box::new(request), timeout_ms };
+    match context.router.ask(ShardId(0), question).1.await {
+        Some(Reply::Controller(reply)) => *reply,
+        _ => ControllerReply::NotController,
+    }
+}
+
+/// Waits until this node has applied every change that any node has acknowledged. Tools often write through
+/// one node and immediately read through another. If there is no active controller, the wait ends after a
+/// short timeout, and the client sees this node's current state.
+pub(crate) async fn catch_up(context: &Rc<HandlerContext>) {
+    const CATCH_UP_MS: u32 = 2_000;
+    ask(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;
+}
+
+/// Builds a response in which every entry of the request has the given error.
+fn refused(request: &Request, code: ResponseError) -> Option<Response> {
+    let code = code.code();
+    Some(match request {
+        Request::DeleteTopics(request) => {
+            let by_name = request.topic_names.iter().map(|name| (Some(name.clone()), uuid::Uuid::nil()));
+            let by_id = request.topics.iter().map(|topic| (topic.name.clone(), topic.topic_id));
+            let row = |(name, id)| {
+                DeletableTopicResult::default().with_name(name).with_topic_id(id).with_error_code(code)
+            };
+            Response::DeleteTopics(
+                DeleteTopicsResponse::default().with_responses(by_name.chain(by_id).map(row).collect()),
+            )
+        }
+        Request::CreatePartitions(request) => {
+            let rows = request.topics.iter().map(|topic| {
+                CreatePartitionsTopicResult::default().with_name(topic.name.clone()).with_error_code(code)
+            });
+            Response::CreatePartitions(CreatePartitionsResponse::default().with_results(rows.collect()))
+        }
+        Request::AlterConfigs(request) => {
+            let rows = request.resources.iter().map(|resource| {
+                AlterConfigsResourceResponse::default()
+                    .with_resource_type(resource.resource_type)
+                    .with_resource_name(resource.resource_name.clone())
+                    .with_error_code(code)
+            });
+            Response::AlterConfigs(AlterConfigsResponse::default().with_responses(rows.collect()))
+        }
+        Request::IncrementalAlterConfigs(request) => {
+            let rows = request.resources.iter().map(|resource| {
+                IncrementalRow::default()
+                    .with_resource_type(resource.resource_type)
+                    .with_resource_name(resource.resource_name.clone())
+                    .with_error_code(code)
+            });
+            let response = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
+            Response::IncrementalAlterConfigs(response)
+        }
+        _ => return None,
+    })
+}
+
+/// Handles a FindCoordinator request. The first lookup of a group creates `__consumer_offsets`, and the first
+/// lookup of a transactional id creates `__transaction_state`.
+async fn find(
+    context: &Rc<HandlerContext>,
+    request: FindCoordinatorRequest,
+    version: i16,
+    listener: &str,
+) -> Response {
+    let lost = settle(context, |snapshot| find_coordinator::leaders(snapshot, &request, version)).await;
+    let find = || {
+        let snapshot = context.router.snapshot();
+        find_coordinator::find_coordinator(&snapshot, &request, version, listener, &lost)
+    };
+    let answer = find();
+    let Some(topic) = answer.needs_topic else { return Response::FindCoordinator(answer.response) };
+    let make = ControllerRequest::AutoCreate(vec![topic.to_owned()]);
+    ask(context, make, AUTO_CREATE_MS).await;
+    Response::FindCoordinator(find().response)
+}
+
+async fn answer_metadata(
+    context: &Rc<HandlerContext>,
+    header: &RequestHeader,
+    listener: &str,
+    access: &Access,
+    request: MetadataRequest,
+) -> Option<Response> {
+    let keys = request.topics.as_ref().map(|topics| {
+        topics.iter().map(|topic| TopicKey { name: topic.name.as_deref(), id: topic.topic_id }).collect()
+    });
+    let query = MetadataQuery {
+        version: header.api_version,
+        listener,
+        topics: TopicSelection::new(header.api_version, keys),
+        allow_auto_topic_creation: request.allow_auto_topic_creation,
+        include_cluster_authorized_operations: request.include_cluster_authorized_operations,
+        include_topic_authorized_operations: request.include_topic_authorized_operations,
+        access,
+    };
+    let lost = settle(context, |snapshot| query.leaders(snapshot, LEADERS_MAX)).await;
+    let mut answer = metadata(&context.router.snapshot(), &query);
+    if !answer.to_create.is_empty() {
+        let names = std::mem::take(&mut answer.to_create);
+        let failed = creation::auto_create(context, &names, AUTO_CREATE_MS).await;
+        answer = metadata(&context.router.snapshot(), &query);
+        answer.creation_failed(&failed);
+    }
+    answer.lost = lost;
+    write_metadata(header, &answer)
+}
+
+/// Encodes the response directly from the snapshot, so that each name is copied only once.
+fn write_metadata(header: &RequestHeader, answer: &MetadataAnswer) -> Option<Response> {
+    let brokers: Vec<MetadataBroker<'_>> = answer
+        .brokers()
+        .map(|row| MetadataBroker { node_id: row.node_id, host: row.host, port: row.port, rack: row.rack })
+        .collect();
+    let head = MetadataHead {
+        throttle_time_ms: 0,
+        brokers: &brokers,
+        cluster_id: answer.cluster_id(),
+        controller_id: answer.controller_id(),
+        topic_count: answer.topics.len(),
+        partition_count_hint: answer.topics.iter().map(super::metadata::TopicRow::partition_count).sum(),
+    };
+    let code = |code| ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
+    let mut writer = MetadataWriter::new(header, &head);
+    for topic in &answer.topics {
+        writer.topic(&MetadataTopic {
+            error: code(topic.error_code),
+            name: topic.name.as_deref(),
+            topic_id: topic.id,
+            is_internal: topic.is_internal,
+            authorized_operations: topic.authorized_operations,
+            partition_count: topic.partition_count(),
+        });
+        for partition in topic.partitions(answer) {
+            writer.partition(&MetadataPartition {
+                error: code(partition.error_code),
+                partition: partition.partition,
+                leader_id: partition.leader_id,
+                leader_epoch: partition.leader_epoch,
+                replicas: &partition.replicas,
+                in_sync_replicas: &partition.in_sync,
+                offline_replicas: &partition.offline,
+            });
+        }
+    }
+    let frame = writer.finish(answer.cluster_authorized_operations, code(answer.error_code));
+    frame
+        .inspect_err(|error| tracing::error!(%error, "Metadata could not be encoded"))
+        .ok()
+        .map(Response::Metadata)
+}

@@ -1,0 +1,161 @@
+//! Checks that leaders on other nodes are still reachable before a response reports them.
+//!
+//! When a leader is killed, its clients request metadata from another node within a millisecond, often before
+//! that node's peer connections have detected the failure. If librdkafka is given the old leader, it waits a
+//! whole second before asking again, although a new leader is elected within five milliseconds.
+//!
+//! Each leader is therefore probed first, which takes one round trip on the peer connection. If a node turns
+//! out to be down, the response waits briefly for the new leader. If a node is merely slow, the response is
+//! built from the snapshot as usual, at most [`WAIT_MS`] later.
+//!
+//! [`Look`] makes the decisions, and [`settle`] executes them on the connection's shard.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chronik_net::rt::clock;
+use chronik_net::rt::executor::sleep;
+use chronik_wal::types::NodeId;
+use futures_lite::future::or;
+
+use crate::handlers::context::HandlerContext;
+use crate::metadata::snapshot::{Leader, Snapshot};
+
+/// Maximum time that a response is delayed.
+const WAIT_MS: u64 = 50;
+
+/// Interval between checks for a new leader.
+const LOOK: Duration = Duration::from_millis(2);
+
+/// Maximum number of leaders to check. A response with more partitions than this is slow for other reasons
+/// anyway.
+pub const LEADERS_MAX: usize = 256;
+
+/// The next action of a leader check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Probe this node.
+    Ask(NodeId),
+    /// Check again shortly.
+    Wait,
+    /// Send the response.
+    Answer,
+}
+
+/// The state of one leader check: which nodes were found reachable or unreachable.
+#[derive(Debug)]
+pub struct Look {
+    deadline_ms: u64,
+    there: BTreeSet<NodeId>,
+    lost: BTreeSet<NodeId>,
+}
+
+impl Look {
+    /// Starts a check on node `own`.
+    #[must_use]
+    pub fn new(own: NodeId, now_ms: u64) -> Self {
+        Self { deadline_ms: now_ms + WAIT_MS, there: BTreeSet::from([own]), lost: BTreeSet::new() }
+    }
+
+    /// Returns the next action, given the currently known leaders.
+    #[must_use]
+    pub fn step(&self, leaders: &[Leader], now_ms: u64) -> Step {
+        if now_ms >= self.deadline_ms {
+            return Step::Answer;
+        }
+        let is_open = |node: &NodeId| !self.there.contains(node) && !self.lost.contains(node);
+        if let Some(node) = leaders.iter().map(|leader| leader.node).find(is_open) {
+            return Step::Ask(node);
+        }
+        // The new leader will appear in one of the next snapshots.
+        let waits = leaders.iter().any(|leader| self.lost.contains(&leader.node));
+        if waits { Step::Wait } else { Step::Answer }
+    }
+
+    /// Records the result of [`Step::Ask`].
+    pub fn heard(&mut self, node: NodeId, is_there: bool) {
+        if is_there {
+            self.there.insert(node)
+        } else {
+            self.lost.insert(node)
+        };
+    }
+
+    /// Returns the nodes that were found to be down.
+    #[must_use]
+    pub fn into_lost(self) -> BTreeSet<NodeId> {
+        self.lost
+    }
+}
+
+/// Waits, for at most `WAIT_MS`, until the leaders that a response will name are known to be reachable. The
+/// `leaders` callback extracts them from the latest snapshot. Returns the nodes that were found to be down.
+pub async fn settle(
+    context: &HandlerContext,
+    leaders: impl Fn(&Snapshot) -> Vec<Leader>,
+) -> BTreeSet<NodeId> {
+    let mut look = Look::new(context.router.snapshot().node, clock::monotonic_ms());
+    loop {
+        let found = leaders(&context.router.snapshot());
+        let now_ms = clock::monotonic_ms();
+        match look.step(&found, now_ms) {
+            Step::Answer => return look.into_lost(),
+            Step::Wait => sleep(LOOK).await,
+            Step::Ask(node) => {
+                let rest = Duration::from_millis(look.deadline_ms.saturating_sub(now_ms));
+                let too_late = async {
+                    sleep(rest).await;
+                    true
+                };
+                let is_there = or(context.node_probe.is_alive(node), too_late).await;
+                look.heard(node, is_there);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_wal::types::LeaderEpoch;
+
+    use super::*;
+
+    fn leader(node: i32, epoch: i32) -> Leader {
+        Leader { node: NodeId(node), epoch: LeaderEpoch(epoch) }
+    }
+
+    #[test]
+    fn probes_each_remote_leader_once_and_never_this_node() {
+        let mut look = Look::new(NodeId(1), 0);
+        let leaders = [leader(1, 1), leader(2, 1), leader(3, 1), leader(2, 7)];
+        assert_eq!(look.step(&leaders, 1), Step::Ask(NodeId(2)));
+        look.heard(NodeId(2), true);
+        assert_eq!(look.step(&leaders, 1), Step::Ask(NodeId(3)));
+        look.heard(NodeId(3), true);
+        assert_eq!(look.step(&leaders, 1), Step::Answer);
+        assert!(look.into_lost().is_empty());
+        assert_eq!(Look::new(NodeId(1), 0).step(&[leader(1, 1)], 0), Step::Answer);
+        assert_eq!(Look::new(NodeId(1), 0).step(&[], 0), Step::Answer);
+    }
+
+    #[test]
+    fn waits_for_and_probes_the_successor_of_a_lost_leader() {
+        let mut look = Look::new(NodeId(1), 0);
+        assert_eq!(look.step(&[leader(2, 1)], 0), Step::Ask(NodeId(2)));
+        look.heard(NodeId(2), false);
+        assert_eq!(look.step(&[leader(2, 1)], 1), Step::Wait);
+        assert_eq!(look.step(&[leader(3, 2)], 5), Step::Ask(NodeId(3)));
+        look.heard(NodeId(3), true);
+        assert_eq!(look.step(&[leader(3, 2)], 6), Step::Answer);
+        assert_eq!(look.into_lost(), BTreeSet::from([NodeId(2)]));
+    }
+
+    #[test]
+    fn always_responds_by_the_deadline() {
+        let mut look = Look::new(NodeId(1), 100);
+        look.heard(NodeId(2), false);
+        assert_eq!(look.step(&[leader(2, 1)], 100 + WAIT_MS - 1), Step::Wait);
+        assert_eq!(look.step(&[leader(2, 1)], 100 + WAIT_MS), Step::Answer);
+        assert_eq!(look.step(&[leader(3, 1)], 100 + WAIT_MS), Step::Answer);
+    }
+}

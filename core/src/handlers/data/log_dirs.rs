@@ -1,0 +1,212 @@
+//! DescribeLogDirs and AlterReplicaLogDirs. The first reports this node's disk space and the size of each of
+//! its partitions. The second moves a replica to a log directory of this node.
+//!
+//! Runs on the connection's shard; each shard reports the sizes of its own partitions. A node has one log
+//! directory, so a replica can only be moved to the directory that it is already in.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use chronik_net::codec::messages::alter_replica_log_dirs_response::{
+    AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
+};
+use chronik_net::codec::messages::describe_log_dirs_response::{
+    DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
+};
+use chronik_net::codec::messages::{
+    AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    TopicName,
+};
+use chronik_net::codec::tags;
+use chronik_net::codec::{ErrorCode, Response, StrBytes};
+
+use crate::handlers::context::HandlerContext;
+use crate::metadata::snapshot::Snapshot;
+use crate::shard::message::{Reply, Request as Question};
+
+/// First version that reports total and usable disk space.
+const SPACE_FROM: i16 = 4;
+
+/// Handles a DescribeLogDirs request.
+pub async fn describe(
+    context: Rc<HandlerContext>,
+    version: i16,
+    request: DescribeLogDirsRequest,
+) -> Response {
+    let asked: Vec<_> =
+        context.router.shards().map(|shard| context.router.ask(shard, Question::Sizes).1).collect();
+    let mut sizes = BTreeMap::new();
+    for answer in asked {
+        if let Some(Reply::Sizes(parts)) = answer.await {
+            sizes.extend(parts.into_iter().map(|size| (size.group, size.bytes)));
+        }
+    }
+    let snapshot = context.router.snapshot();
+    let wants_shards = request.unknown_tagged_fields.contains_key(&tags::SHARDS);
+    let tagged = |value: &[u8]| {
+        BTreeMap::from_iter(wants_shards.then(|| (tags::SHARDS, bytes::Bytes::copy_from_slice(value))))
+    };
+    let mut topics = Vec::new();
+    for view in snapshot.topics.values() {
+        let wanted = |index: i32| match &request.topics {
+            None => true,
+            Some(topics) => topics
+                .iter()
+                .any(|topic| *topic.topic.as_str() == *view.name && topic.partitions.contains(&index)),
+        };
+        let partition = |(number, partition): (usize, &crate::metadata::snapshot::PartitionView)| {
+            let index = number as i32;
+            let bytes = sizes.get(&partition.group).filter(|_| wanted(index))?;
+            Some(
+                DescribeLogDirsPartition::default()
+                    .with_unknown_tagged_fields(tagged(&partition.group.0.to_be_bytes()))
+                    .with_partition_index(index)
+                    .with_partition_size(i64::try_from(*bytes).unwrap_or(i64::MAX)),
+            )
+        };
+        let partitions: Vec<_> = view.partitions.iter().enumerate().filter_map(partition).collect();
+        if !partitions.is_empty() {
+            let name = TopicName(StrBytes::from_string(view.name.to_string()));
+            topics.push(DescribeLogDirsTopic::default().with_name(name).with_partitions(partitions));
+        }
+    }
+    let (total, usable) = if version >= SPACE_FROM { space(&context) } else { (-1, -1) };
+    let result = DescribeLogDirsResult::default()
+        .with_log_dir(StrBytes::from_string(directory(&context)))
+        .with_unknown_tagged_fields(tagged(&snapshot.shard_count.to_be_bytes()))
+        .with_topics(topics)
+        .with_total_bytes(total)
+        .with_usable_bytes(usable);
+    Response::DescribeLogDirs(DescribeLogDirsResponse::default().with_results(vec![result]))
+}
+
+/// Returns the absolute path of the node's log directory, which is the name that Kafka clients expect.
+#[must_use]
+pub fn directory(context: &HandlerContext) -> String {
+    let path = std::path::absolute(&context.data_dir);
+    path.as_ref().unwrap_or(&context.data_dir).display().to_string()
+}
+
+/// Handles an AlterReplicaLogDirs request on the node whose log directory is `directory`. If a partition is
+/// listed twice, the last entry wins, as in Kafka.
+#[must_use]
+pub fn alter_replica_log_dirs(
+    snapshot: &Snapshot,
+    directory: &str,
+    request: &AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
+    let mut outcomes: BTreeMap<&TopicName, BTreeMap<i32, ErrorCode>> = BTreeMap::new();
+    for wanted in &request.dirs {
+        for topic in &wanted.topics {
+            for partition in &topic.partitions {
+                let outcome = match *wanted.path == *directory {
+                    true => replica_here(snapshot, &topic.name, *partition),
+                    false => ErrorCode::LogDirNotFound,
+                };
+                outcomes.entry(&topic.name).or_default().insert(*partition, outcome);
+            }
+        }
+    }
+    let results = outcomes.into_iter().map(|(name, partitions)| {
+        let row = |(index, outcome): (i32, ErrorCode)| {
+            AlterReplicaLogDirPartitionResult::default()
+                .with_partition_index(index)
+                .with_error_code(outcome.code())
+        };
+        AlterReplicaLogDirTopicResult::default()
+            .with_topic_name(name.clone())
+            .with_partitions(partitions.into_iter().map(row).collect())
+    });
+    AlterReplicaLogDirsResponse::default().with_results(results.collect())
+}
+
+/// Returns `ErrorCode::None` if this node holds a replica of the partition, and otherwise the error for the
+/// client.
+fn replica_here(snapshot: &Snapshot, topic: &str, partition: i32) -> ErrorCode {
+    match snapshot.topic(topic).and_then(|view| view.partition(partition)) {
+        None => ErrorCode::UnknownTopicOrPartition,
+        Some(partition) if partition.replica_on(snapshot.node).is_none() => ErrorCode::ReplicaNotAvailable,
+        Some(_) => ErrorCode::None,
+    }
+}
+
+/// Returns the total and free bytes of the data directory's file system, or −1 if they are unavailable.
+fn space(context: &HandlerContext) -> (i64, i64) {
+    let Ok(stat) = rustix::fs::statvfs(&context.data_dir) else { return (-1, -1) };
+    let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
+    (bytes(stat.f_blocks), bytes(stat.f_bavail))
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_net::codec::messages::alter_replica_log_dirs_request::{
+        AlterReplicaLogDir, AlterReplicaLogDirTopic,
+    };
+    use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+
+    use super::*;
+    use crate::config::layers::ConfigMap;
+    use crate::handlers::tests::World;
+    use crate::metadata::command::{Command, PartitionPlacement, Replica};
+
+    const HERE: &str = "/var/lib/chronik";
+
+    /// Creates topic "t" with two partitions on this node, and topic "elsewhere" with one partition on node 2
+    /// only.
+    fn world() -> World {
+        let mut world = World::new();
+        world.topic(7, "t", 2);
+        let (group, peer) = world.state.next_ids();
+        let replicas = vec![Replica { node: NodeId(2), peer: PeerId(peer.0) }];
+        world.apply(&Command::CreateTopic {
+            id: uuid::Uuid::from_u128(8),
+            name: "elsewhere".to_owned(),
+            configs: ConfigMap::new(),
+            partitions: vec![PartitionPlacement {
+                group: RaftGroupId(group.0),
+                replicas,
+                first_leader: None,
+            }],
+        });
+        world
+    }
+
+    fn alter(moves: &[(&str, &str, &[i32])]) -> Vec<(String, i32, ErrorCode)> {
+        let dirs = moves.iter().map(|(path, topic, partitions)| {
+            let topic = AlterReplicaLogDirTopic::default()
+                .with_name(TopicName(StrBytes::from_string((*topic).to_owned())))
+                .with_partitions(partitions.to_vec());
+            AlterReplicaLogDir::default()
+                .with_path(StrBytes::from_string((*path).to_owned()))
+                .with_topics(vec![topic])
+        });
+        let request = AlterReplicaLogDirsRequest::default().with_dirs(dirs.collect());
+        let response = alter_replica_log_dirs(world().builder.current(), HERE, &request);
+        let rows = response.results.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|row| {
+                let outcome = ErrorCode::from_code(row.error_code).unwrap();
+                (topic.topic_name.to_string(), row.partition_index, outcome)
+            })
+        });
+        rows.collect()
+    }
+
+    /// Each expected result is that of Kafka 4.3.1 with one log directory.
+    #[test]
+    fn replica_can_only_move_to_its_current_directory() {
+        let t = |partition, outcome| ("t".to_owned(), partition, outcome);
+        let unknown = ErrorCode::UnknownTopicOrPartition;
+        let not_found = ErrorCode::LogDirNotFound;
+        assert_eq!(alter(&[(HERE, "t", &[0, 1])]), [t(0, ErrorCode::None), t(1, ErrorCode::None)]);
+        for path in ["/elsewhere", "/var/lib/chronik/", "chronik", ""] {
+            assert_eq!(alter(&[(path, "t", &[0, 7])]), [t(0, not_found), t(7, not_found)]);
+        }
+        assert_eq!(alter(&[(HERE, "t", &[2, -1])]), [t(-1, unknown), t(2, unknown)]);
+        assert_eq!(alter(&[(HERE, "nope", &[0])]), [("nope".to_owned(), 0, unknown)]);
+        let absent = ErrorCode::ReplicaNotAvailable;
+        assert_eq!(alter(&[(HERE, "elsewhere", &[0])]), [("elsewhere".to_owned(), 0, absent)]);
+        assert_eq!(alter(&[(HERE, "t", &[0]), ("/x", "t", &[0])]), [t(0, not_found)]);
+        assert_eq!(alter(&[("/x", "t", &[0]), (HERE, "t", &[0])]), [t(0, ErrorCode::None)]);
+        assert_eq!(alter(&[]), []);
+    }
+}

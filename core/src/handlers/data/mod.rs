@@ -1,0 +1,8 @@
+//! Handlers that write and read partitions: Produce, Fetch, offsets, producer state and log directories.
+
+pub mod fetch;
+pub mod fetch_session;
+pub mod log_dirs;
+pub mod offsets;
+pub mod produce;
+pub mod producers;

@@ -1,0 +1,310 @@
+//! Produce: splits a request by owning shard and merges the results into one response.
+//!
+//! Runs on the connection's shard. [`start`] sends every part before it returns, so the batches of one
+//! connection reach each partition in arrival order. The codec splits the record bytes off the frame, and
+//! they are passed on without copying.
+//!
+//! Invariant: a topic that the client may not write to is not looked up, so the response does not reveal
+//! whether it exists.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use chronik_net::codec::{
+    CurrentLeader, ErrorCode, NodeEndpoint, ProducePartitionResponse, ProduceRequest, ProduceResponse,
+    ProduceTopic, ProduceTopicResponse, RecordError, RequestHeader,
+};
+use chronik_security::acl::Operation;
+use chronik_wal::batch::{self, BatchInfo};
+use chronik_wal::compress::Compression;
+use chronik_wal::types::{NodeId, ShardId};
+
+use crate::handlers::authorization::topic_rights::{Subject, TopicJudge};
+use crate::handlers::context::{Connection, HandlerContext, resolve};
+use crate::handlers::dispatch::{Done, Outcome, frame, frame_or_leave};
+use crate::handlers::gather::slice_for;
+use crate::handlers::meter::Meter;
+use crate::metadata::snapshot::Snapshot;
+use crate::runtime::router::LocalSnapshot;
+use crate::shard::message::{
+    Acks, HeaderTrust, ProduceItem, ProduceOutcome, ProduceSlice, ProduceTransaction, Reply, Request,
+};
+
+/// The only client that may write internal topics, as in Kafka.
+const ADMIN_CLIENT_ID: &str = "__admin_client";
+
+/// First version that may carry batches compressed with zstd (KIP-110).
+const ZSTD_FROM: i16 = 7;
+
+/// First version whose clients know TRANSACTION_ABORTABLE.
+const ABORTABLE_FROM: i16 = 11;
+
+/// First version in which the partition leader, rather than the client, adds a partition to the transaction
+/// (KIP-890).
+const ADDED_BY_LEADERS_FROM: i16 = 12;
+
+/// The position of an item's result in the response.
+#[derive(Clone, Copy)]
+struct Place {
+    topic: usize,
+    partition: usize,
+}
+
+/// The part of a request that is being collected for one shard.
+#[derive(Default)]
+struct Filling {
+    items: Vec<ProduceItem>,
+    places: Vec<Place>,
+}
+
+/// A produce request that is waiting for the replies of the owning shards.
+struct Gather {
+    context: Rc<HandlerContext>,
+    snapshot: Rc<LocalSnapshot>,
+    listener: Arc<str>,
+    header: RequestHeader,
+    silent: bool,
+    /// The level of trust in the batch headers from this client.
+    trust: HeaderTrust,
+    /// The transaction that the request's transactional batches belong to.
+    transaction: Option<Arc<ProduceTransaction>>,
+    response: ProduceResponse,
+    /// Whether one of the partitions has had no known leader on this node for some time.
+    is_orphaned: bool,
+    missing: usize,
+    meter: Meter,
+    done: Option<Done>,
+}
+
+/// Sends the batches to their owning shards. `done` is called with the outcome, possibly before this function
+/// returns.
+pub fn start(
+    context: &Rc<HandlerContext>,
+    connection: &mut Connection,
+    header: RequestHeader,
+    request: ProduceRequest,
+    meter: Meter,
+    done: Done,
+) {
+    let snapshot = context.router.snapshot();
+    let listener = connection.listener.clone();
+    let trust = connection.trust;
+    let api = header.api.name();
+    let mut judge = TopicJudge { context, connection, snapshot: &snapshot, api, operation: Operation::Write };
+    let transaction = match request.acks {
+        -1..=1 => transaction_of(&request, header.api_version, &mut judge),
+        _ => Err(ErrorCode::InvalidRequiredAcks),
+    };
+    let transaction = match transaction {
+        Ok(transaction) => transaction,
+        Err(error) => return done(refuse_all(context, &header, &request, error)),
+    };
+    let acks = match request.acks {
+        0 => Acks::None,
+        1 => Acks::Leader,
+        _ => Acks::All,
+    };
+    let timeout_ms = u32::try_from(request.timeout_ms).unwrap_or(0);
+    let mut gather = Gather {
+        context: context.clone(),
+        snapshot: snapshot.clone(),
+        listener,
+        header,
+        silent: acks == Acks::None,
+        trust,
+        transaction,
+        response: ProduceResponse::default(),
+        is_orphaned: false,
+        missing: 0,
+        meter,
+        done: Some(done),
+    };
+    let slices = gather.cut(request, &mut judge);
+    connection.note_owners(&context.router, slices.iter().map(|(shard, _)| *shard));
+    gather.missing = slices.len();
+    if gather.missing == 0 {
+        return gather.answer();
+    }
+    let gather = Rc::new(RefCell::new(gather));
+    for (shard, Filling { items, places }) in slices {
+        let question = Request::Produce(ProduceSlice { acks, timeout_ms, items });
+        let gather = gather.clone();
+        let then = Box::new(move |reply| gather.borrow_mut().take_in(&places, reply));
+        context.router.ask_then(shard, question, then);
+    }
+}
+
+impl Gather {
+    /// Splits the request by owning shard. Partitions that are rejected immediately get their error in the
+    /// response.
+    fn cut(&mut self, request: ProduceRequest, judge: &mut TopicJudge<'_>) -> Vec<(ShardId, Filling)> {
+        let internal_allowed = self.header.client_id.as_deref() == Some(ADMIN_CLIENT_ID);
+        let router = &self.context.router;
+        let mut slices = Vec::new();
+        for topic in request.topics {
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            let is_allowed = judge.may(&topic.topic);
+            for partition in topic.partitions {
+                let place = Place { topic: self.response.topics.len(), partition: partitions.len() };
+                let found = match is_allowed {
+                    true => resolve(&self.snapshot, &topic.topic, partition.index, internal_allowed),
+                    false => Err(ErrorCode::TopicAuthorizationFailed),
+                };
+                let error = match (found, partition.records) {
+                    (Err(error), _) => error,
+                    (Ok(_), None) => ErrorCode::InvalidRecord,
+                    (Ok(_), Some(records)) if self.header.api_version < ZSTD_FROM && is_zstd(&records) => {
+                        ErrorCode::UnsupportedCompressionType
+                    }
+                    (Ok(group), Some(records)) => {
+                        let slice = slice_for(&mut slices, router.owner(group), Filling::default);
+                        let transaction =
+                            self.transaction.as_ref().filter(|_| is_transactional(&records)).cloned();
+                        slice.items.push(ProduceItem { group, records, header: self.trust, transaction });
+                        slice.places.push(place);
+                        ErrorCode::None
+                    }
+                };
+                partitions.push(ProducePartitionResponse::refused(partition.index, error));
+            }
+            self.response.topics.push(ProduceTopicResponse { topic: topic.topic, partitions });
+        }
+        slices
+    }
+
+    /// Records the results from one shard. The last reply completes the request.
+    fn take_in(&mut self, places: &[Place], reply: Reply) {
+        let outcomes = match reply {
+            Reply::Produce(outcomes) => outcomes,
+            _ => vec![ProduceOutcome::refused(ErrorCode::NotLeaderOrFollower); places.len()],
+        };
+        for (place, outcome) in places.iter().zip(outcomes) {
+            self.is_orphaned |= outcome.is_orphaned;
+            fill(&mut self.response.topics[place.topic].partitions[place.partition], outcome);
+        }
+        self.missing -= 1;
+        if self.missing == 0 {
+            self.answer();
+        }
+    }
+
+    fn answer(&mut self) {
+        let Some(done) = self.done.take() else { return };
+        let refused = refused_count(&self.response);
+        self.context.metrics.produce_failed.add(refused);
+        if self.silent {
+            // With acks=0 there is no response that could carry an error. Closing the connection makes the
+            // client look up the leader again.
+            return done(if refused == 0 { Outcome::NoReply } else { Outcome::Close });
+        }
+        name_leaders(&mut self.response, &self.snapshot, &self.listener);
+        self.response.throttle_time_ms = self.meter.throttle_ms();
+        done(frame_or_leave(self.response.encode(&self.header), self.is_orphaned));
+    }
+}
+
+/// Returns the transaction of a request. Returns `None` if no batch is transactional, even if the request has
+/// a transactional id.
+///
+/// As in Kafka, a request with transactional batches is rejected as a whole in two cases: its transactional
+/// id is missing or not authorized for Write, or the batches come from several producers.
+fn transaction_of(
+    request: &ProduceRequest,
+    version: i16,
+    judge: &mut TopicJudge<'_>,
+) -> Result<Option<Arc<ProduceTransaction>>, ErrorCode> {
+    let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
+    let batches = partitions.filter_map(|partition| batch::peek(partition.records.as_deref()?).ok());
+    let mut producers = batches.filter(BatchInfo::is_transactional).map(|info| info.producer_id);
+    let Some(first) = producers.next() else { return Ok(None) };
+    let id = request.transactional_id.as_ref().filter(|id| judge.may(Subject::TransactionalId(id)));
+    let Some(id) = id else {
+        return Err(ErrorCode::TransactionalIdAuthorizationFailed);
+    };
+    if producers.any(|other| other != first) {
+        return Err(ErrorCode::InvalidProducerIdMapping);
+    }
+    Ok(Some(Arc::new(ProduceTransaction {
+        id: Arc::from(&**id),
+        adds: version >= ADDED_BY_LEADERS_FROM,
+        knows_abortable: version >= ABORTABLE_FROM,
+    })))
+}
+
+fn is_transactional(batch: &[u8]) -> bool {
+    batch::peek(batch).is_ok_and(|info| info.is_transactional())
+}
+
+fn is_zstd(batch: &[u8]) -> bool {
+    batch::peek(batch).is_ok_and(|info| info.compression() == Ok(Compression::Zstd))
+}
+
+fn fill(partition: &mut ProducePartitionResponse, outcome: ProduceOutcome) {
+    partition.error = outcome.error;
+    partition.base_offset = outcome.base_offset.0;
+    partition.log_append_time_ms = outcome.log_append_time_ms;
+    partition.log_start_offset = outcome.log_start_offset.0;
+    partition.error_message = outcome.message.map(Into::into);
+    let record_error =
+        |(batch_index, message): (i32, String)| RecordError { batch_index, message: Some(message.into()) };
+    partition.record_errors = outcome.record_errors.into_iter().map(record_error).collect();
+    partition.current_leader =
+        outcome.leader.map(|leader| CurrentLeader { leader_id: leader.node.0, leader_epoch: leader.epoch.0 });
+}
+
+/// Adds the addresses of the leaders that the response names (KIP-951).
+fn name_leaders(response: &mut ProduceResponse, snapshot: &Snapshot, listener: &str) {
+    let leaders = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let leaders = leaders.filter_map(|partition| partition.current_leader).map(|leader| leader.leader_id);
+    response.node_endpoints = endpoints(leaders, snapshot, listener);
+}
+
+/// Returns the addresses of the given nodes on a listener, without duplicates.
+pub fn endpoints(nodes: impl Iterator<Item = i32>, snapshot: &Snapshot, listener: &str) -> Vec<NodeEndpoint> {
+    let mut nodes: Vec<i32> = nodes.filter(|node| *node >= 0).collect();
+    nodes.sort_unstable();
+    nodes.dedup();
+    let address = |node_id: i32| {
+        let node = NodeId(node_id);
+        let endpoint = snapshot.endpoint(node, listener)?;
+        let rack = snapshot.brokers.get(&node).and_then(|broker| broker.rack.clone());
+        Some(NodeEndpoint {
+            node_id,
+            host: endpoint.host.clone().into(),
+            port: i32::from(endpoint.port),
+            rack: rack.map(Into::into),
+        })
+    };
+    nodes.into_iter().filter_map(address).collect()
+}
+
+/// Returns the number of partitions that were not written, for metrics.
+fn refused_count(response: &ProduceResponse) -> u64 {
+    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    partitions.filter(|partition| partition.error != ErrorCode::None).count() as u64
+}
+
+/// Rejects the whole request.
+fn refuse_all(
+    context: &HandlerContext,
+    header: &RequestHeader,
+    request: &ProduceRequest,
+    error: ErrorCode,
+) -> Outcome {
+    let refused = |topic: &ProduceTopic| ProduceTopicResponse {
+        topic: topic.topic.clone(),
+        partitions: topic
+            .partitions
+            .iter()
+            .map(|partition| ProducePartitionResponse::refused(partition.index, error))
+            .collect(),
+    };
+    let response = ProduceResponse {
+        topics: request.topics.iter().map(refused).collect(),
+        throttle_time_ms: 0,
+        node_endpoints: Vec::new(),
+    };
+    context.metrics.produce_failed.add(refused_count(&response));
+    if request.acks == 0 { Outcome::Close } else { frame(response.encode(header)) }
+}

@@ -1,0 +1,59 @@
+//! DescribeProducers: the active producers of a partition, as known to its leader. Runs on the connection's
+//! shard.
+
+use std::rc::Rc;
+
+use chronik_net::codec::messages::describe_producers_response::{
+    PartitionResponse, ProducerState, TopicResponse,
+};
+use chronik_net::codec::messages::{DescribeProducersRequest, DescribeProducersResponse};
+use chronik_net::codec::{ErrorCode, Response};
+use chronik_wal::producer_state::ProducerView;
+
+use super::offsets::scatter;
+use crate::handlers::context::{HandlerContext, resolve_name};
+use crate::shard::message::{Reply, Request as Question};
+
+/// Handles a DescribeProducers request.
+pub async fn describe(context: Rc<HandlerContext>, request: DescribeProducersRequest) -> Response {
+    let snapshot = context.router.snapshot();
+    let mut response = DescribeProducersResponse::default();
+    let mut items = Vec::new();
+    for topic in &request.topics {
+        let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
+        for index in &topic.partition_indexes {
+            let mut answer = PartitionResponse::default().with_partition_index(*index);
+            match resolve_name(&snapshot, &topic.name, *index) {
+                Ok(group) => items.push(((response.topics.len(), partitions.len()), group, group)),
+                Err(error) => answer.error_code = error.code(),
+            }
+            partitions.push(answer);
+        }
+        response
+            .topics
+            .push(TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions));
+    }
+    let answers = scatter(&context, items, Question::Producers, |reply| match reply {
+        Reply::Producers(answers) => answers,
+        _ => Vec::new(),
+    })
+    .await;
+    for ((topic, partition), answer) in answers {
+        let place = &mut response.topics[topic].partitions[partition];
+        match answer.unwrap_or(Err(ErrorCode::NotLeaderOrFollower)) {
+            Ok(producers) => place.active_producers = producers.iter().map(state).collect(),
+            Err(error) => place.error_code = error.code(),
+        }
+    }
+    Response::DescribeProducers(response)
+}
+
+fn state(producer: &ProducerView) -> ProducerState {
+    ProducerState::default()
+        .with_producer_id(producer.producer_id.into())
+        .with_producer_epoch(i32::from(producer.epoch))
+        .with_last_sequence(producer.last_sequence)
+        .with_last_timestamp(producer.last_timestamp)
+        .with_coordinator_epoch(producer.coordinator_epoch)
+        .with_current_txn_start_offset(producer.transaction_start.map_or(-1, |offset| offset.0))
+}

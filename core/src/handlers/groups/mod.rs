@@ -1,0 +1,242 @@
+//! Consumer group APIs. A request for one group goes to that group's coordinator; a request for several
+//! groups is split, and the results are merged.
+//!
+//! Runs on the connection's shard. The hash of a group's name selects its partition of `__consumer_offsets`,
+//! and its coordinator runs on the shard that owns that partition.
+
+pub mod find_coordinator;
+pub mod modern;
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use chronik_net::codec::messages::describe_groups_response::DescribedGroup;
+use chronik_net::codec::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse, GroupId,
+    ListGroupsRequest, ListGroupsResponse, OffsetFetchRequest, OffsetFetchResponse,
+};
+use chronik_net::codec::{ErrorCode, Request, RequestHeader, Response, StrBytes};
+use chronik_security::acl::ResourceType;
+use kafka_protocol::ResponseError;
+
+use super::context::{Connection, HandlerContext};
+use crate::coordinator::{GroupRequest, GroupResponse, RequestKind};
+use crate::metadata::names::CONSUMER_OFFSETS;
+use crate::security::access::Access;
+use crate::security::identity::Identity;
+use crate::shard::message::{Reply, Request as Question};
+
+/// First OffsetFetch version that supports several groups in one request.
+pub(super) const FETCH_BATCH_FROM: i16 = 8;
+
+/// First DescribeGroups version that returns the authorized operations for each group.
+const OPERATIONS_FROM: i16 = 3;
+
+/// Handles a group request that has already been authorized. `access` supplies the client's authorized
+/// operations.
+pub async fn answer(
+    context: Rc<HandlerContext>,
+    caller: Caller,
+    access: &Access,
+    request: Request,
+) -> Option<Response> {
+    Some(match request {
+        Request::JoinGroup(request) => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::JoinGroup(request)).await
+        }
+        Request::SyncGroup(request) => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::SyncGroup(request)).await
+        }
+        Request::Heartbeat(request) => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::Heartbeat(request)).await
+        }
+        Request::LeaveGroup(request) => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::LeaveGroup(request)).await
+        }
+        Request::OffsetCommit(request) => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetCommit(request)).await
+        }
+        Request::TxnOffsetCommit(request) => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::TxnOffsetCommit(request)).await
+        }
+        Request::OffsetDelete(request) => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetDelete(request)).await
+        }
+        Request::OffsetFetch(request) if caller.version < FETCH_BATCH_FROM => {
+            one(&context, &caller, &request.group_id.clone(), RequestKind::OffsetFetch(request)).await
+        }
+        Request::OffsetFetch(request) => fetch_many(&context, &caller, request).await,
+        Request::DescribeGroups(request) => describe(&context, &caller, access, request).await,
+        Request::DeleteGroups(request) => delete(&context, &caller, request).await,
+        Request::ListGroups(request) => list(&context, &caller, request).await,
+        _ => return None,
+    })
+}
+
+/// The client details that are passed to a coordinator.
+pub struct Caller {
+    /// The request's version.
+    pub version: i16,
+    client_id: String,
+    host: StrBytes,
+    /// The client's identity.
+    pub identity: Arc<Identity>,
+    /// The client's IP address.
+    pub from: IpAddr,
+}
+
+impl Caller {
+    /// Collects the client details from a request header and its connection.
+    #[must_use]
+    pub fn new(header: &RequestHeader, connection: &Connection) -> Self {
+        Self {
+            version: header.api_version,
+            client_id: header.client_id.as_deref().unwrap_or_default().to_owned(),
+            identity: connection.client.identity().cloned().unwrap_or_else(Identity::anonymous),
+            host: connection.host.clone(),
+            from: connection.peer.ip(),
+        }
+    }
+
+    pub(super) fn request(&self, kind: RequestKind) -> GroupRequest {
+        GroupRequest {
+            version: self.version,
+            client_id: self.client_id.clone().into(),
+            client_host: self.host.clone(),
+            kind,
+        }
+    }
+}
+
+async fn ask(context: &Rc<HandlerContext>, caller: &Caller, group: &str, kind: RequestKind) -> GroupResponse {
+    let request = caller.request(kind);
+    send(context, group, request.clone())
+        .await
+        .unwrap_or_else(|| request.refused(ResponseError::NotCoordinator))
+}
+
+/// Sends a request to the shard of the group's coordinator, without waiting for the future to be polled. The
+/// future resolves to `None` if there is no coordinator.
+pub(super) fn send(
+    context: &HandlerContext,
+    group: &str,
+    request: GroupRequest,
+) -> impl Future<Output = Option<GroupResponse>> + use<> {
+    let router = &context.router;
+    let partition =
+        router.snapshot().coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
+    let answer = partition.map(|partition| {
+        router.ask(router.owner(partition), Question::Group { partition, request: Box::new(request) }).1
+    });
+    async move {
+        match answer?.await? {
+            Reply::Group(response) => Some(*response),
+            _ => None,
+        }
+    }
+}
+
+async fn one(context: &Rc<HandlerContext>, caller: &Caller, group: &GroupId, kind: RequestKind) -> Response {
+    response(ask(context, caller, group, kind).await)
+}
+
+/// Builds the response to a request that fails as a whole.
+pub(super) fn refused(version: i16, kind: RequestKind, error: ResponseError) -> Response {
+    response(GroupRequest::of_nobody(version, kind).refused(error))
+}
+
+fn response(answer: GroupResponse) -> Response {
+    match answer {
+        GroupResponse::Modern(response) => Response::Modern(response),
+        GroupResponse::JoinGroup(response) => Response::JoinGroup(response),
+        GroupResponse::SyncGroup(response) => Response::SyncGroup(response),
+        GroupResponse::Heartbeat(response) => Response::Heartbeat(response),
+        GroupResponse::LeaveGroup(response) => Response::LeaveGroup(response),
+        GroupResponse::OffsetCommit(response) => Response::OffsetCommit(response),
+        GroupResponse::OffsetFetch(response) => Response::OffsetFetch(response),
+        GroupResponse::OffsetDelete(response) => Response::OffsetDelete(response),
+        GroupResponse::TxnOffsetCommit(response) => Response::TxnOffsetCommit(response),
+        GroupResponse::ListGroups(response) => Response::ListGroups(response),
+        GroupResponse::DescribeGroups(response) => Response::DescribeGroups(response),
+        GroupResponse::DeleteGroups(response) => Response::DeleteGroups(response),
+    }
+}
+
+async fn fetch_many(context: &Rc<HandlerContext>, caller: &Caller, request: OffsetFetchRequest) -> Response {
+    let mut merged = OffsetFetchResponse::default();
+    for group in request.groups {
+        let id = group.group_id.clone();
+        let part = OffsetFetchRequest::default()
+            .with_require_stable(request.require_stable)
+            .with_groups(vec![group]);
+        if let GroupResponse::OffsetFetch(answer) =
+            ask(context, caller, &id, RequestKind::OffsetFetch(part)).await
+        {
+            merged.groups.extend(answer.groups);
+        }
+    }
+    Response::OffsetFetch(merged)
+}
+
+async fn describe(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    access: &Access,
+    request: DescribeGroupsRequest,
+) -> Response {
+    let tells_operations = request.include_authorized_operations && caller.version >= OPERATIONS_FROM;
+    let mut merged = DescribeGroupsResponse::default();
+    for group in request.groups {
+        let part = DescribeGroupsRequest::default()
+            .with_include_authorized_operations(request.include_authorized_operations)
+            .with_groups(vec![group.clone()]);
+        match ask(context, caller, &group, RequestKind::DescribeGroups(part)).await {
+            GroupResponse::DescribeGroups(answer) => merged.groups.extend(answer.groups),
+            _ => merged.groups.push(
+                DescribedGroup::default()
+                    .with_group_id(group)
+                    .with_error_code(ErrorCode::CoordinatorNotAvailable.code()),
+            ),
+        }
+    }
+    for group in merged.groups.iter_mut().filter(|group| tells_operations && group.error_code == 0) {
+        group.authorized_operations = access.operations(ResourceType::Group, &group.group_id);
+    }
+    Response::DescribeGroups(merged)
+}
+
+async fn delete(context: &Rc<HandlerContext>, caller: &Caller, request: DeleteGroupsRequest) -> Response {
+    let mut merged = DeleteGroupsResponse::default();
+    for group in request.groups_names {
+        let part = DeleteGroupsRequest::default().with_groups_names(vec![group.clone()]);
+        if let GroupResponse::DeleteGroups(answer) =
+            ask(context, caller, &group, RequestKind::DeleteGroups(part)).await
+        {
+            merged.results.extend(answer.results);
+        }
+    }
+    Response::DeleteGroups(merged)
+}
+
+async fn list(context: &Rc<HandlerContext>, caller: &Caller, request: ListGroupsRequest) -> Response {
+    let request = caller.request(RequestKind::ListGroups(request));
+    let ask = |shard| context.router.ask(shard, Question::GroupAll(Box::new(request.clone()))).1;
+    let answers: Vec<_> = context.router.shards().map(ask).collect();
+    let mut merged = ListGroupsResponse::default();
+    for answer in answers {
+        let Some(Reply::GroupAll(parts)) = answer.await else {
+            merged.error_code = ErrorCode::CoordinatorNotAvailable.code();
+            continue;
+        };
+        for part in parts {
+            let GroupResponse::ListGroups(part) = part else { continue };
+            if part.error_code != 0 {
+                merged.error_code = part.error_code;
+            }
+            merged.groups.extend(part.groups);
+        }
+    }
+    merged.groups.sort_by(|one, other| one.group_id.cmp(&other.group_id));
+    Response::ListGroups(merged)
+}

@@ -1,0 +1,411 @@
+//! ShareFetch and ShareAcknowledge on the connection's shard: resolves the share session, authorizes the
+//! request, splits it by owning shard and merges the results.
+//!
+//! A fetch across several shards takes up to two rounds. In the first round, every shard processes its
+//! acknowledgements, but only one shard may return records. This role rotates among the shards, because
+//! otherwise the nearest shard would always supply the records. If the chosen shard has no records, all
+//! shards wait for records in the second round.
+//!
+//! A fetch with a minimum byte count does not wait in the second round. Instead, it waits before the first
+//! round, until some shard has that many bytes.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_net::codec::modern::{
+    Acknowledgement, Delivery, LeaderNode, ModernRequest, ModernResponse, Receipt, ShareAcknowledgeAnswer,
+    ShareFetch, ShareFetchAnswer, ShareTopic,
+};
+use chronik_net::codec::{
+    ApiKey, ErrorCode, Fault, RequestHeader, Response, TopicRef, Uuid, encode_response,
+};
+use chronik_net::rt::executor::sleep;
+use chronik_security::acl::{Operation, ResourceType};
+use chronik_security::principal::Principal;
+use chronik_wal::types::{NodeId, ShardId};
+
+use super::check_turned_on;
+use super::sessions::{CLOSES, OPENS, Session};
+use crate::coordinator::modern::Kind;
+use crate::coordinator::share::MEMBER_ID_BYTES_MAX;
+use crate::coordinator::share::window::RENEW;
+use crate::handlers::authorization::modern as authorization;
+use crate::handlers::authorization::topic_rights::Waiting;
+use crate::handlers::context::{Connection, HandlerContext, resolve};
+use crate::handlers::dispatch::{Later, Outcome, frame};
+use crate::handlers::gather::{First, first, slice_for};
+use crate::handlers::meter::Meter;
+use crate::handlers::users::login::TURNED_AWAY;
+use crate::metadata::snapshot::Snapshot;
+use crate::security::access::Access;
+use crate::shard::message::{Reply, Request};
+use crate::shard::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+
+type Place = (Uuid, i32);
+/// The items for each shard, each with the response row that receives its result.
+type Slices = Vec<(ShardId, Vec<(Place, ShareItem)>)>;
+
+/// A request in progress.
+struct Plan {
+    session: Arc<Session>,
+    slices: Slices,
+    /// The response rows: the partitions in the request, and other session partitions that have something to
+    /// report.
+    rows: BTreeMap<Place, Delivery>,
+}
+
+/// Starts a ShareFetch or ShareAcknowledge request.
+pub fn start(
+    context: &Rc<HandlerContext>,
+    connection: &mut Connection,
+    header: RequestHeader,
+    request: ModernRequest,
+    meter: Meter,
+) -> Later {
+    let (snapshot, api) = (context.router.snapshot(), header.api);
+    let (refusal, request) = (request.refused(ErrorCode::None), as_fetch(request));
+    let bytes_max = meter.fetch_bytes_max().min(context.response_allowance().max(1));
+    let (wish, closes) = (wish(&request, &snapshot, bytes_max), request.session_epoch == CLOSES);
+    let pause = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    let access = connection.access(context, api.name());
+    let planned = enter(context, connection, &access, api, &request)
+        .map(|session| Plan::new(session, &snapshot, &access, api, request, wish.is_some()));
+    connection
+        .note_owners(&context.router, planned.iter().flat_map(|plan| &plan.slices).map(|(shard, _)| *shard));
+    let (context, listener, client) =
+        (context.clone(), connection.listener.clone(), Waiting::new(context, connection, &snapshot));
+    Box::pin(async move {
+        let mut response = Response::Modern(match planned {
+            Ok(mut plan) => {
+                plan.run(&context, wish).await;
+                if closes {
+                    release(&context, &plan.session);
+                }
+                // The client must not get these records. Closing the connection ends the session, which
+                // releases the records that the session has just acquired.
+                let is_withheld = |client: &Waiting| {
+                    client
+                        .changed_access(&context, api.name())
+                        .is_some_and(|access| !plan.may_have(&access, &snapshot))
+                };
+                if client.is_some_and(|client| client.is_turned_away(&context) || is_withheld(&client)) {
+                    return Outcome::Refuse(TURNED_AWAY);
+                }
+                meter.delivered(
+                    plan.rows.values().flat_map(|row| &row.records.0).map(bytes::Bytes::len).sum(),
+                );
+                plan.answer(api, &snapshot, &listener)
+            }
+            Err(fault) => {
+                if fault.code == ErrorCode::ShareSessionLimitReached.code() {
+                    // Delay the response, because clients retry immediately.
+                    sleep(pause).await;
+                }
+                refusal.failed(fault)
+            }
+        });
+        meter.tell(&mut response);
+        frame(encode_response(&header, response))
+    })
+}
+
+/// Releases the records held by a session that has ended, so that other members can acquire them.
+pub fn release(context: &HandlerContext, session: &Session) {
+    for shard in context.router.shards() {
+        let (group, holder) = session.holder();
+        context.router.tell(shard, Request::Share(Box::new(ShareRequest::Release(group, holder))));
+    }
+}
+
+/// Converts a ShareAcknowledge into a ShareFetch that requests no records.
+fn as_fetch(request: ModernRequest) -> ShareFetch {
+    match request {
+        ModernRequest::ShareFetch(request) => request,
+        ModernRequest::ShareAcknowledge(asked) => ShareFetch {
+            group_id: asked.group_id,
+            member_id: asked.member_id,
+            session_epoch: asked.session_epoch,
+            is_renewal: asked.is_renewal,
+            topics: asked.topics,
+            ..ShareFetch::default()
+        },
+        other => unreachable!("{} must be sent to a group coordinator", other.api().name()),
+    }
+}
+
+fn wish(request: &ShareFetch, snapshot: &Snapshot, bytes_max: u32) -> Option<Wish> {
+    let positive = |number: i32| u32::try_from(number).unwrap_or(0);
+    let bytes = positive(request.max_bytes.min(snapshot.config.fetch_max_bytes)).min(bytes_max);
+    (request.max_records > 0 && request.session_epoch != CLOSES).then(|| Wish {
+        min_bytes: positive(request.min_bytes).min(bytes) as usize,
+        max_wait_ms: positive(request.max_wait_ms).into(),
+        only_waits: false,
+        is_exact: request.acquire_mode == 1,
+        range_records: request.batch_size.into(),
+        budget: Budget::new(positive(request.max_records), bytes),
+    })
+}
+
+fn enter(
+    context: &HandlerContext,
+    connection: &mut Connection,
+    access: &Access,
+    api: ApiKey,
+    request: &ShareFetch,
+) -> Result<Arc<Session>, Fault> {
+    let (snapshot, invalid) = (context.router.snapshot(), |why| Fault::new(ErrorCode::InvalidRequest, why));
+    check_turned_on(&snapshot, Kind::Share)?;
+    let group = request.group_id.clone().ok_or_else(|| invalid("The request has no group id."))?;
+    authorization::check_group(access, Operation::Read, &group)?;
+    let member = request.member_id.clone().filter(|id| (1..=MEMBER_ID_BYTES_MAX).contains(&id.len()));
+    let member = member.ok_or_else(|| invalid("MemberId must have 1 to 36 characters."))?;
+    if request.is_renewal
+        && [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms] != [0; 4]
+    {
+        return Err(invalid(
+            "A request that renews locks cannot fetch records: MaxBytes, MinBytes, MaxRecords and MaxWaitMs \
+             must be 0.",
+        ));
+    }
+    let mut named = request.topics.iter().flat_map(|topic| &topic.partitions);
+    match request.session_epoch {
+        OPENS if api == ApiKey::ShareAcknowledge => return Err(ErrorCode::InvalidShareSessionEpoch.into()),
+        OPENS if named.any(|row| !row.batches.is_empty()) => {
+            return Err(invalid("A request that opens a share session must not contain acknowledgements."));
+        }
+        _ => {}
+    }
+    let who =
+        connection.client.identity().map_or_else(Principal::anonymous, |identity| identity.principal.clone());
+    let (own, most) =
+        ((connection.id, &mut connection.share_sessions), snapshot.config.group_share_max_share_sessions);
+    Ok(context.share_sessions.enter(
+        own,
+        (group, member, who),
+        request.session_epoch,
+        most.unsigned_abs() as usize,
+    )?)
+}
+
+impl Plan {
+    fn new(
+        session: Arc<Session>,
+        snapshot: &Snapshot,
+        access: &Access,
+        api: ApiKey,
+        request: ShareFetch,
+        fetches: bool,
+    ) -> Self {
+        let mut plan = Self { session: session.clone(), slices: Vec::new(), rows: BTreeMap::new() };
+        let mut state = session.state();
+        // For each partition: its acknowledgements, and whether it is new to the session.
+        let mut asked: BTreeMap<Place, (Vec<Acknowledgement>, bool)> = BTreeMap::new();
+        for topic in request.topics {
+            for row in topic.partitions {
+                let place = (topic.topic_id, row.partition);
+                asked
+                    .entry(place)
+                    .or_insert_with(|| {
+                        (Vec::new(), api == ApiKey::ShareFetch && state.partitions.insert(place))
+                    })
+                    .0
+                    .extend(row.batches);
+                plan.rows.insert(place, Delivery::empty());
+            }
+        }
+        for topic in request.forgotten {
+            for number in topic.partitions {
+                state.partitions.remove(&(topic.of, number));
+            }
+        }
+        for place in state.partitions.iter().filter(|_| fetches) {
+            asked.entry(*place).or_default();
+        }
+        let mut asked: Vec<_> = asked.into_iter().collect();
+        let first = state.turn % asked.len().max(1);
+        asked.rotate_left(first);
+        state.turn += usize::from(fetches);
+        for (place, (mut acknowledged, is_new)) in asked {
+            if !is_well_formed(&acknowledged, request.is_renewal) {
+                acknowledged.clear();
+                plan.row(place).acknowledge_fault = Fault::new(
+                    ErrorCode::InvalidRequest,
+                    "The acknowledgements are out of order or have an unknown type.",
+                );
+            }
+            let is_fetched = fetches && state.partitions.contains(&place);
+            let found = match may_read(access, snapshot, &place.0) {
+                true => resolve(snapshot, &TopicRef::Id(place.0), place.1, true),
+                false => Err(ErrorCode::TopicAuthorizationFailed),
+            };
+            match found {
+                Ok(partition) => slice_for(&mut plan.slices, snapshot.shard_of(partition), Vec::new)
+                    .push((place, ShareItem { partition, acknowledged, is_fetched, is_new })),
+                Err(error) => {
+                    plan.take_in(place, Delivery::refused(error, is_fetched, !acknowledged.is_empty()));
+                    state.forget_if_crowded(&place);
+                }
+            }
+        }
+        plan
+    }
+
+    async fn run(&mut self, context: &HandlerContext, wish: Option<Wish>) {
+        let mut slices = std::mem::take(&mut self.slices);
+        let at_once = wish.clone().map(|wish| Wish { max_wait_ms: 0, ..wish });
+        if self.has_news() {
+            return self.ask(context, slices, |_| at_once.clone()).await;
+        }
+        let Some(mut wish) = wish.clone().filter(|_| slices.len() > 1) else {
+            return self.ask(context, slices, |_| wish.clone()).await;
+        };
+        if wish.min_bytes > 1 {
+            self.ask(context, round(&mut slices), |_| Some(Wish { only_waits: true, ..wish.clone() })).await;
+            wish.max_wait_ms = 0;
+        }
+        let turn = slices[0].0;
+        if wish.min_bytes <= 1 || !self.session.has_ended() {
+            self.ask(context, round(&mut slices), |shard| at_once.clone().filter(|_| shard == turn)).await;
+        }
+        if !self.has_news() && !self.session.has_ended() {
+            self.ask(context, slices, |_| Some(wish.clone())).await;
+        }
+    }
+
+    /// Runs one round. As soon as one shard has something to report, the others stop waiting for records.
+    async fn ask(
+        &mut self,
+        context: &HandlerContext,
+        slices: Slices,
+        wish: impl Fn(ShardId) -> Option<Wish>,
+    ) {
+        let mut waiting = Vec::with_capacity(slices.len());
+        for (shard, items) in slices {
+            let places: Vec<_> = items
+                .iter()
+                .map(|(place, item)| (*place, item.is_fetched, !item.acknowledged.is_empty()))
+                .collect();
+            let ((group, holder), items) =
+                (self.session.holder(), items.into_iter().map(|(_, item)| item).collect());
+            let request = ShareRequest::Serve(ShareSlice { group, holder, items, wish: wish(shard) });
+            waiting.push((shard, places, context.router.ask(shard, Request::Share(Box::new(request)))));
+        }
+        // If there is already something to report, no shard was asked to wait.
+        let mut has_told = self.has_news();
+        while !waiting.is_empty() {
+            let First { place, value } = first(waiting.iter_mut().map(|(_, _, (_, answer))| answer)).await;
+            let mut outcomes =
+                if let Some(Reply::Share(outcomes)) = value { outcomes } else { Vec::new() }.into_iter();
+            let is_ready = wish(waiting[place].0).is_some_and(|wish| wish.only_waits);
+            for (place, is_fetched, acknowledges) in waiting.swap_remove(place).1 {
+                self.take_in(
+                    place,
+                    outcomes.next().unwrap_or_else(|| {
+                        Delivery::refused(ErrorCode::NotLeaderOrFollower, is_fetched, acknowledges)
+                    }),
+                );
+            }
+            if (is_ready || self.has_news()) && !std::mem::replace(&mut has_told, true) {
+                for (shard, _, (call, _)) in &waiting {
+                    context.router.tell(*shard, Request::Share(Box::new(ShareRequest::Now(*call))));
+                }
+            }
+        }
+    }
+
+    fn row(&mut self, place: Place) -> &mut Delivery {
+        self.rows.entry(place).or_insert_with(Delivery::empty)
+    }
+
+    fn take_in(&mut self, place: Place, outcome: Delivery) {
+        if outcome.has_news() {
+            let before = std::mem::replace(self.row(place), outcome).acknowledge_fault;
+            if !before.is_none() {
+                self.row(place).acknowledge_fault = before;
+            }
+        }
+    }
+
+    fn has_news(&self) -> bool {
+        self.rows.values().any(Delivery::has_news)
+    }
+
+    /// Returns whether the client may still read the records that it acquired, after the ACLs changed during
+    /// the wait.
+    fn may_have(&self, access: &Access, snapshot: &Snapshot) -> bool {
+        let mut with_records = self.rows.iter().filter(|(_, row)| !row.acquired.is_empty());
+        with_records.all(|((topic_id, _), _)| may_read(access, snapshot, topic_id))
+    }
+
+    fn answer(self, api: ApiKey, snapshot: &Snapshot, listener: &str) -> ModernResponse {
+        let lock_timeout_ms = snapshot.groups.settings(&self.session.holder().0).share.lock_ms as i32;
+        let leaders = snapshot
+            .reachable(listener)
+            .filter(|(node, ..)| self.rows.values().any(|row| NodeId(row.leader.node_id) == *node));
+        let nodes = leaders.map(|(node, at, rack)| LeaderNode {
+            node_id: node.0,
+            host: at.host.as_str().into(),
+            port: at.port.into(),
+            rack: rack.map(Arc::from),
+        });
+        let nodes = nodes.collect();
+        if api == ApiKey::ShareFetch {
+            let topics = by_topic(self.rows, |partition, row| Delivery { partition, ..row });
+            return ModernResponse::ShareFetch(ShareFetchAnswer {
+                lock_timeout_ms,
+                topics,
+                nodes,
+                ..Default::default()
+            });
+        }
+        let topics = by_topic(self.rows, |partition, row| Receipt {
+            partition,
+            fault: row.acknowledge_fault,
+            leader: row.leader,
+        });
+        ModernResponse::ShareAcknowledge(ShareAcknowledgeAnswer {
+            lock_timeout_ms,
+            topics,
+            nodes,
+            ..Default::default()
+        })
+    }
+}
+
+/// Returns a copy of the per-shard items, for a round that is not the last. Clears the acknowledgements in
+/// `slices`, so that later rounds do not send them again.
+fn round(slices: &mut Slices) -> Slices {
+    let whole = slices.clone();
+    for (_, item) in slices.iter_mut().flat_map(|(_, items)| items) {
+        (item.acknowledged, item.is_new) = (Vec::new(), false);
+    }
+    whole
+}
+
+fn by_topic<P>(rows: BTreeMap<Place, Delivery>, make: fn(i32, Delivery) -> P) -> Vec<ShareTopic<P>> {
+    let mut topics: Vec<ShareTopic<P>> = Vec::new();
+    for ((topic_id, number), row) in rows {
+        match topics.last_mut().filter(|last| last.topic_id == topic_id) {
+            Some(last) => last.partitions.push(make(number, row)),
+            None => topics.push(ShareTopic { topic_id, partitions: vec![make(number, row)] }),
+        }
+    }
+    topics
+}
+
+/// Returns whether the client may read the topic. An unknown id passes, and is reported as unknown later.
+fn may_read(access: &Access, snapshot: &Snapshot, topic_id: &Uuid) -> bool {
+    snapshot.names.get(topic_id).is_none_or(|name| access.may(Operation::Read, ResourceType::Topic, name))
+}
+
+fn is_well_formed(batches: &[Acknowledgement], may_renew: bool) -> bool {
+    let known = 0..RENEW + i8::from(may_renew);
+    let is_good = |batch: &Acknowledgement| {
+        (0..=batch.last_offset).contains(&batch.first_offset)
+            && [1, batch.last_offset.abs_diff(batch.first_offset) + 1].contains(&(batch.types.len() as u64))
+            && batch.types.iter().all(|kind| known.contains(kind))
+    };
+    batches.iter().all(is_good) && batches.is_sorted_by(|one, next| one.last_offset < next.first_offset)
+}

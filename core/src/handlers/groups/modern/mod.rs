@@ -1,0 +1,276 @@
+//! The APIs of consumer groups (KIP-848), share groups and streams groups. Runs on the connection's shard.
+//!
+//! This file sends requests to the group coordinators, one group at a time. The `rights` module defines the
+//! permissions that each request needs. The `sessions` and `delivery` modules serve ShareFetch and
+//! ShareAcknowledge, which go to partition leaders.
+//!
+//! Invariant: no group of these types is created until the metadata log records that they are in use. From
+//! then on, the cluster rejects any node that would mistake them for classic groups (core/docs/safety.md,
+//! rule 25).
+
+pub(crate) mod delivery;
+pub mod sessions;
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use chronik_net::codec::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use chronik_net::codec::messages::{CreateTopicsRequest, TopicName};
+use chronik_net::codec::modern::{
+    DescribeGroups, DescribeShareOffsets, InternalTopic, ModernRequest, ModernResponse, Status, StreamsAnswer,
+};
+use chronik_net::codec::{ErrorCode, Fault, RequestHeader, Response, StrBytes, encode_response, sentence};
+use chronik_net::rt::clock;
+use chronik_security::acl::{Operation, ResourceType};
+use chronik_wal::types::RaftGroupId;
+
+use crate::coordinator::modern::{Kind, Renewal, TopicSight};
+use crate::coordinator::{GroupResponse, RequestKind};
+use crate::handlers::authorization::modern as authorization;
+use crate::handlers::cluster::metadata_changes::ask;
+use crate::handlers::context::{Connection, HandlerContext};
+use crate::handlers::dispatch::{Later, Outcome, frame};
+use crate::handlers::groups::{self, Caller};
+use crate::handlers::meter::Meter;
+use crate::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE};
+use crate::metadata::snapshot::Snapshot;
+use crate::security::access::Access;
+use crate::shard::controller::{ControllerReply, ControllerRequest};
+
+/// Maximum time that a heartbeat waits for the active controller. The next heartbeat retries.
+const CHANGE_MS: u32 = 2_000;
+
+/// Starts a group coordinator request. Returns either its outcome or a future that produces it.
+pub fn start(
+    context: &Rc<HandlerContext>,
+    connection: &mut Connection,
+    header: RequestHeader,
+    request: Box<ModernRequest>,
+    meter: &Meter,
+) -> ControlFlow<Outcome, Later> {
+    let (access, snapshot) = (connection.access(context, header.api.name()), context.router.snapshot());
+    let renewal = Renewal::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
+    let Some(renewal) = renewal.filter(|_| check_turned_on(&snapshot, kind_of(&request)).is_ok()) else {
+        let (context, caller, meter) = (context.clone(), Caller::new(&header, connection), meter.clone());
+        return Continue(Box::pin(async move {
+            encode(&header, &meter, answer(&context, &caller, &access, &meter, *request).await)
+        }));
+    };
+    let group = renewal.group_id;
+    if let Err(fault) = authorization::check_group(&access, Operation::Read, group) {
+        return Break(encode(&header, meter, request.refused(fault)));
+    }
+    let partition = snapshot.coordinator_partition(CONSUMER_OFFSETS, group).map(|(_, view)| view.group);
+    let started = match partition.and_then(|partition| renew_here(context, partition, &renewal)) {
+        Some(response) => Break(encode(&header, meter, response)),
+        None => {
+            let (caller, group, meter) = (Caller::new(&header, connection), group.clone(), meter.clone());
+            let answer = ask_coordinator(context, &caller, &access, &group, *request);
+            Continue(Box::pin(async move { encode(&header, &meter, answer.await) }) as Later)
+        }
+    };
+    connection.note_owners(&context.router, partition.into_iter().map(|group| context.router.owner(group)));
+    started
+}
+
+/// Handles a heartbeat directly on this thread's shard, if that shard owns the group and has no pending
+/// messages. This is a fast path. A shard that wakes up for a heartbeat has cold CPU caches, so spawning a
+/// task and running a shard step would cost more than the rest of the request.
+fn renew_here(
+    context: &HandlerContext,
+    partition: RaftGroupId,
+    renewal: &Renewal<'_>,
+) -> Option<ModernResponse> {
+    let shard = context.own_shard.upgrade().filter(|_| !context.router.has_inbound())?;
+    shard.borrow_mut().renew(partition, renewal, clock::boottime_ms())
+}
+
+fn encode(header: &RequestHeader, meter: &Meter, response: ModernResponse) -> Outcome {
+    let mut response = Response::Modern(response);
+    meter.tell(&mut response);
+    frame(encode_response(header, response))
+}
+
+async fn answer(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    access: &Access,
+    meter: &Meter,
+    request: ModernRequest,
+) -> ModernResponse {
+    if let Err(fault) = check_turned_on(&context.router.snapshot(), kind_of(&request)) {
+        return request.refused(fault);
+    }
+    let Some((none, each)) = split(&request) else {
+        let mut response = one(context, caller, access, request).await;
+        if let ModernResponse::StreamsGroupHeartbeat(answer) = &mut response {
+            make_internal_topics(context, access, meter, answer).await;
+        }
+        return response;
+    };
+    let mut response = none.refused(ErrorCode::None);
+    for request in each {
+        response.extend(one(context, caller, access, request).await);
+    }
+    response
+}
+
+/// Splits a request for several groups. Returns a copy of the request with an empty group list, from which
+/// the response is started, and one request per distinct group. Returns `None` for APIs that take a single
+/// group.
+fn split(request: &ModernRequest) -> Option<(ModernRequest, Vec<ModernRequest>)> {
+    let (asked, wrap): (_, fn(DescribeGroups) -> ModernRequest) = match request {
+        ModernRequest::ConsumerGroupDescribe(asked) => (asked, ModernRequest::ConsumerGroupDescribe),
+        ModernRequest::ShareGroupDescribe(asked) => (asked, ModernRequest::ShareGroupDescribe),
+        ModernRequest::StreamsGroupDescribe(asked) => (asked, ModernRequest::StreamsGroupDescribe),
+        ModernRequest::DescribeShareGroupOffsets(asked) => {
+            let about = |groups| ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups });
+            return Some((
+                about(Vec::new()),
+                BTreeSet::from_iter(&asked.groups)
+                    .into_iter()
+                    .map(|group| about(vec![group.clone()]))
+                    .collect(),
+            ));
+        }
+        _ => return None,
+    };
+    let (about, mut seen) = (|group_ids| wrap(DescribeGroups { group_ids, ..*asked }), BTreeSet::new());
+    Some((
+        about(Vec::new()),
+        asked.group_ids.iter().filter(|id| seen.insert(*id)).map(|id| about(vec![id.clone()])).collect(),
+    ))
+}
+
+async fn one(
+    context: &Rc<HandlerContext>,
+    caller: &Caller,
+    access: &Access,
+    mut request: ModernRequest,
+) -> ModernResponse {
+    let group = request.groups().pop().unwrap_or_default();
+    let rest = match authorization::judge(access, &group, &mut request) {
+        Ok(rest) => rest,
+        Err(fault) => return request.refused(fault),
+    };
+    if !is_ready_for(context, &request).await {
+        return request.refused(ErrorCode::CoordinatorNotAvailable);
+    }
+    rest.finish(access, ask_coordinator(context, caller, access, &group, request).await)
+}
+
+fn ask_coordinator(
+    context: &HandlerContext,
+    caller: &Caller,
+    access: &Access,
+    group: &str,
+    request: ModernRequest,
+) -> impl Future<Output = ModernResponse> + use<> {
+    let (request, sight) =
+        (Arc::new(request), access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicSight>));
+    let answer = groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), sight)));
+    async move {
+        match answer.await {
+            Some(GroupResponse::Modern(response)) => response,
+            _ => request.refused(ErrorCode::NotCoordinator),
+        }
+    }
+}
+
+fn kind_of(request: &ModernRequest) -> Kind {
+    match request {
+        ModernRequest::ConsumerGroupHeartbeat(_) | ModernRequest::ConsumerGroupDescribe(_) => Kind::Consumer,
+        ModernRequest::StreamsGroupHeartbeat(_) | ModernRequest::StreamsGroupDescribe(_) => Kind::Streams,
+        _ => Kind::Share,
+    }
+}
+
+fn check_turned_on(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
+    let why = if snapshot.features.group_versions[kind as usize] == 0 {
+        format!(
+            "{} is 0: it was turned off, or not every node of the cluster has been upgraded and is up.",
+            kind.feature()
+        )
+    } else if snapshot.groups.turned_off.contains(&kind) {
+        format!("group.coordinator.rebalance.protocols does not include {}.", kind.name())
+    } else {
+        return Ok(());
+    };
+    Err(Fault::new(ErrorCode::UnsupportedVersion, why))
+}
+
+/// Asks the active controller for the metadata changes that must precede the first group of a type. Returns
+/// whether the request can proceed.
+async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> bool {
+    let makes_group = match request {
+        ModernRequest::ConsumerGroupHeartbeat(beat) => beat.member_epoch == 0,
+        ModernRequest::ShareGroupHeartbeat(beat) => beat.member_epoch == 0,
+        ModernRequest::StreamsGroupHeartbeat(beat) => beat.member_epoch == 0,
+        other => matches!(other, ModernRequest::AlterShareGroupOffsets(_)),
+    };
+    if !makes_group {
+        return true;
+    }
+    // ORDER: record the use of these group types before creating the share state topic. An active controller
+    // of an older version would create that topic as an ordinary topic.
+    if !context.router.snapshot().has_groups {
+        ask(context, ControllerRequest::UseGroups, CHANGE_MS).await;
+    }
+    let lacks_topic =
+        || kind_of(request) == Kind::Share && context.router.snapshot().topic(SHARE_STATE).is_none();
+    let has_groups = context.router.snapshot().has_groups;
+    if has_groups && lacks_topic() {
+        ask(context, ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]), CHANGE_MS).await;
+    }
+    has_groups && !lacks_topic()
+}
+
+/// Creates the missing internal topics of a streams application, using the member's permissions and quota. A
+/// failure is reported in the status of the response.
+async fn make_internal_topics(
+    context: &Rc<HandlerContext>,
+    access: &Access,
+    meter: &Meter,
+    answer: &mut StreamsAnswer,
+) {
+    let topics = std::mem::take(&mut answer.missing_topics.0);
+    let Some(status) =
+        answer.status.iter_mut().flatten().find(|status| status.code == Status::MISSING_INTERNAL_TOPICS)
+    else {
+        return;
+    };
+    let names = topics.iter().map(|topic| &*topic.name);
+    let denied: Vec<&str> = names
+        .filter(|name| !access.may_here_or_everywhere(Operation::Create, ResourceType::Topic, name))
+        .collect();
+    if !denied.is_empty() {
+        status.detail =
+            sentence(&format!("Unauthorized to CREATE on topics {}. {}", denied.join(", "), status.detail));
+        return;
+    }
+    let request = CreateTopicsRequest::default().with_topics(topics.iter().map(creatable).collect());
+    let request = meter.limited(ControllerRequest::CreateTopics(request), true);
+    let ControllerReply::CreateTopics(made) = ask(context, request, CHANGE_MS).await else { return };
+    // Another member may have created the topic first.
+    if let Some(row) =
+        made.topics.iter().find(|row| ![0, ErrorCode::TopicAlreadyExists.code()].contains(&row.error_code))
+    {
+        let why = row.error_message.as_deref().unwrap_or(ErrorCode::from_wire(row.error_code).name());
+        status.detail =
+            sentence(&format!("Creation of {} failed: {why} {}", row.name.as_str(), status.detail));
+    }
+}
+
+fn creatable(topic: &InternalTopic) -> CreatableTopic {
+    let text = |text: &str| StrBytes::from_string(text.to_owned());
+    let configs = topic.configs.iter().map(|config| {
+        CreatableTopicConfig::default().with_name(text(&config.key)).with_value(Some(text(&config.value)))
+    });
+    CreatableTopic::default()
+        .with_name(TopicName(text(&topic.name)))
+        .with_num_partitions(topic.partitions)
+        .with_replication_factor(if topic.replication_factor == 0 { -1 } else { topic.replication_factor })
+        .with_configs(configs.collect())
+}

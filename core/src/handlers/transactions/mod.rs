@@ -1,0 +1,243 @@
+//! AddPartitionsToTxn, AddOffsetsToTxn and EndTxn: requests to transaction coordinators. Producers send them,
+//! and Kafka's protocol also has versions that brokers send.
+//!
+//! Runs on the connection's shard. The hash of a transactional id selects its partition of
+//! `__transaction_state`, and its coordinator runs on the shard that owns that partition.
+
+pub mod producer_id;
+pub mod transaction_admin;
+
+use std::rc::Rc;
+
+use chronik_net::codec::messages::add_partitions_to_txn_request::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
+use chronik_net::codec::messages::add_partitions_to_txn_response::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
+};
+use chronik_net::codec::messages::{
+    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
+    EndTxnRequest, EndTxnResponse, ProducerId,
+};
+use chronik_net::codec::{ErrorCode, Response};
+
+use self::producer_id::new_id;
+use super::cluster::metadata_changes::{self, AUTO_CREATE_MS};
+use super::context::{HandlerContext, resolve_name};
+use crate::coordinator::Name;
+use crate::coordinator::transaction::{
+    ProducerEpoch, TransactionAnswer, TransactionQuestion, TransactionRequest,
+};
+use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal};
+use crate::metadata::snapshot::Snapshot;
+use crate::shard::controller::ControllerRequest;
+use crate::shard::message::{Reply, Request as Question};
+
+/// First version of AddPartitionsToTxn that carries several transactions. It is meant for brokers.
+pub(super) const MANY_FROM: i16 = 4;
+/// First version of AddPartitionsToTxn whose senders know TRANSACTION_ABORTABLE.
+const ABORTABLE_FROM: i16 = 5;
+/// First version of these three APIs whose clients know PRODUCER_FENCED.
+const FENCED_FROM: i16 = 2;
+/// First version of EndTxn that returns a new epoch (KIP-890).
+const BUMPS_FROM: i16 = 5;
+
+/// Sends a request to the coordinator of a transactional id, which must be on this node.
+pub(super) async fn ask(
+    context: &HandlerContext,
+    id: &str,
+    question: TransactionQuestion,
+) -> TransactionAnswer {
+    let snapshot = context.router.snapshot();
+    let Some((_, view)) = snapshot.coordinator_partition(TRANSACTION_STATE, id) else {
+        return TransactionAnswer::Refused(ErrorCode::NotCoordinator);
+    };
+    let group = view.group;
+    let request = Box::new(TransactionRequest { id: id.into(), question });
+    let question = Question::Transaction { partition: group, request };
+    match context.router.ask(context.router.owner(group), question).1.await {
+        Some(Reply::Transaction(answer)) => *answer,
+        _ => TransactionAnswer::Refused(ErrorCode::CoordinatorNotAvailable),
+    }
+}
+
+/// Like [`ask`], but repeats the request with a new producer id if the coordinator needs one.
+pub(super) async fn ask_with_id(
+    context: &HandlerContext,
+    id: &str,
+    question: impl Fn(Option<i64>) -> TransactionQuestion,
+) -> TransactionAnswer {
+    match ask(context, id, question(None)).await {
+        TransactionAnswer::NeedsProducerId => match new_id(context).await {
+            Ok(spare) => ask(context, id, question(Some(spare))).await,
+            Err(error) => TransactionAnswer::Refused(error),
+        },
+        answer => answer,
+    }
+}
+
+/// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for clients that do not know PRODUCER_FENCED.
+pub(super) fn known_to(knows_fenced: bool, error: ErrorCode) -> ErrorCode {
+    match error {
+        ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,
+        error => error,
+    }
+}
+
+/// Handles an AddPartitionsToTxn request: one transaction from a client up to version 3, and several from
+/// version 4.
+pub async fn add_partitions(
+    context: Rc<HandlerContext>,
+    version: i16,
+    request: AddPartitionsToTxnRequest,
+) -> Response {
+    let mut response = AddPartitionsToTxnResponse::default();
+    if version >= MANY_FROM {
+        for transaction in request.transactions {
+            let result = AddPartitionsToTxnResult::default()
+                .with_transactional_id(transaction.transactional_id.clone())
+                .with_topic_results(add_to(&context, version, &transaction).await);
+            response.results_by_transaction.push(result);
+        }
+    } else {
+        let transaction = AddPartitionsToTxnTransaction::default()
+            .with_transactional_id(request.v3_and_below_transactional_id)
+            .with_producer_id(request.v3_and_below_producer_id)
+            .with_producer_epoch(request.v3_and_below_producer_epoch)
+            .with_topics(request.v3_and_below_topics);
+        response.results_by_topic_v3_and_below = add_to(&context, version, &transaction).await;
+    }
+    Response::AddPartitionsToTxn(response)
+}
+
+async fn add_to(
+    context: &HandlerContext,
+    version: i16,
+    transaction: &AddPartitionsToTxnTransaction,
+) -> Vec<AddPartitionsToTxnTopicResult> {
+    let snapshot = context.router.snapshot();
+    let refusal = |topic: &str, partition| refuse_partition(&snapshot, version, topic, partition);
+    let named = transaction.topics.iter();
+    let named =
+        named.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name.as_str(), *partition)));
+    let partitions: Vec<(Name, i32)> =
+        named.map(|(topic, partition)| (Name::from(topic), partition)).collect();
+    if partitions.iter().any(|(topic, partition)| refusal(topic, *partition).is_some()) {
+        // The request is atomic: the valid partitions get OPERATION_NOT_ATTEMPTED.
+        return results(&transaction.topics, |_, topic, partition| {
+            refusal(topic, partition).unwrap_or(ErrorCode::OperationNotAttempted)
+        });
+    }
+    let producer = ProducerEpoch { id: transaction.producer_id.0, epoch: transaction.producer_epoch };
+    let question = match transaction.verify_only {
+        true => TransactionQuestion::Verify { producer, partitions },
+        false => TransactionQuestion::Add { producer, partitions, version: 1 },
+    };
+    let absent = match version >= ABORTABLE_FROM {
+        true => ErrorCode::TransactionAbortable,
+        false => ErrorCode::InvalidTxnState,
+    };
+    match ask(context, &transaction.transactional_id, question).await {
+        TransactionAnswer::Added => results(&transaction.topics, |_, _, _| ErrorCode::None),
+        TransactionAnswer::Verified(verified) => results(&transaction.topics, |place, _, _| {
+            if verified.get(place) == Some(&true) { ErrorCode::None } else { absent }
+        }),
+        TransactionAnswer::Refused(error) => {
+            let error = known_to(version >= FENCED_FROM, error);
+            results(&transaction.topics, |_, _, _| error)
+        }
+        _ => results(&transaction.topics, |_, _, _| ErrorCode::UnknownServerError),
+    }
+}
+
+/// Returns the error if a partition cannot join a transaction, regardless of ACLs. Internal topics are
+/// rejected in the request versions that clients use. Only coordinators may write to internal topics, and
+/// they use the newer versions.
+pub(super) fn refuse_partition(
+    snapshot: &Snapshot,
+    version: i16,
+    topic: &str,
+    partition: i32,
+) -> Option<ErrorCode> {
+    match resolve_name(snapshot, topic, partition) {
+        _ if version < MANY_FROM && is_internal(topic) => Some(ErrorCode::TopicAuthorizationFailed),
+        found => found.err(),
+    }
+}
+
+/// Builds a result row for each partition. `error` receives the partition's position in the whole request,
+/// its topic and its index.
+pub(super) fn results(
+    topics: &[AddPartitionsToTxnTopic],
+    error: impl Fn(usize, &str, i32) -> ErrorCode,
+) -> Vec<AddPartitionsToTxnTopicResult> {
+    let mut place = 0;
+    let mut row = |topic: &str, partition: i32| {
+        let error = error(place, topic, partition);
+        place += 1;
+        AddPartitionsToTxnPartitionResult::default()
+            .with_partition_index(partition)
+            .with_partition_error_code(error.code())
+    };
+    let topic = |topic: &AddPartitionsToTxnTopic| {
+        let rows = topic.partitions.iter().map(|partition| row(&topic.name, *partition));
+        AddPartitionsToTxnTopicResult::default()
+            .with_name(topic.name.clone())
+            .with_results_by_partition(rows.collect())
+    };
+    topics.iter().map(topic).collect()
+}
+
+/// Handles an AddOffsetsToTxn request by adding the group's `__consumer_offsets` partition to the
+/// transaction.
+pub async fn add_offsets(
+    context: Rc<HandlerContext>,
+    version: i16,
+    request: AddOffsetsToTxnRequest,
+) -> Response {
+    let partition = || {
+        let snapshot = context.router.snapshot();
+        snapshot.coordinator_partition(CONSUMER_OFFSETS, &request.group_id).map(|(number, _)| number)
+    };
+    if partition().is_none() {
+        let make = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
+        metadata_changes::ask(&context, make, AUTO_CREATE_MS).await;
+    }
+    let error = match partition() {
+        None => ErrorCode::CoordinatorNotAvailable,
+        Some(partition) => {
+            let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
+            let partitions = vec![(CONSUMER_OFFSETS.into(), partition)];
+            let question = TransactionQuestion::Add { producer, partitions, version: 1 };
+            match ask(&context, &request.transactional_id, question).await {
+                TransactionAnswer::Added => ErrorCode::None,
+                TransactionAnswer::Refused(error) => known_to(version >= FENCED_FROM, error),
+                _ => ErrorCode::UnknownServerError,
+            }
+        }
+    };
+    Response::AddOffsetsToTxn(AddOffsetsToTxnResponse::default().with_error_code(error.code()))
+}
+
+/// Handles an EndTxn request, which commits or aborts the transaction.
+pub async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
+    let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
+    let bumps = version >= BUMPS_FROM;
+    let question = |spare| TransactionQuestion::End {
+        producer,
+        commits: request.committed,
+        version: if bumps { 2 } else { 1 },
+        spare,
+    };
+    let response = match ask_with_id(&context, &request.transactional_id, question).await {
+        TransactionAnswer::Producer(next) if bumps => {
+            EndTxnResponse::default().with_producer_id(ProducerId(next.id)).with_producer_epoch(next.epoch)
+        }
+        TransactionAnswer::Producer(_) => EndTxnResponse::default(),
+        TransactionAnswer::Refused(error) => {
+            EndTxnResponse::default().with_error_code(known_to(version >= FENCED_FROM, error).code())
+        }
+        _ => EndTxnResponse::default().with_error_code(ErrorCode::UnknownServerError.code()),
+    };
+    Response::EndTxn(response)
+}

@@ -1,0 +1,175 @@
+//! Transaction admin APIs: ListTransactions, DescribeTransactions, and WriteTxnMarkers for ending a hanging
+//! transaction. Runs on the connection's shard.
+
+use std::rc::Rc;
+
+use chronik_net::codec::messages::describe_transactions_response::{TopicData, TransactionState};
+use chronik_net::codec::messages::list_transactions_response::TransactionState as ListedState;
+use chronik_net::codec::messages::write_txn_markers_response::{
+    WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
+};
+use chronik_net::codec::messages::{
+    DescribeTransactionsRequest, DescribeTransactionsResponse, ListTransactionsRequest,
+    ListTransactionsResponse, ProducerId, TopicName, TransactionalId, WriteTxnMarkersResponse,
+};
+use chronik_net::codec::{ErrorCode, Response, StrBytes, WriteTxnMarkersRequest};
+use chronik_wal::records::Marker;
+use regex::Regex;
+
+use super::ask;
+use crate::coordinator::transaction::{
+    ListFilter, ProducerEpoch, State, TransactionAnswer, TransactionQuestion, TransactionRequest,
+    TransactionView,
+};
+use crate::handlers::context::{HandlerContext, resolve_name};
+use crate::handlers::data::offsets::scatter;
+use crate::shard::message::{MarkerItem, Reply, Request as Question};
+
+/// Kafka transaction states that are never visible in chronik. They are valid in a state filter, but match
+/// nothing.
+const PASSING_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+/// Handles a DescribeTransactions request.
+pub async fn describe(context: Rc<HandlerContext>, request: DescribeTransactionsRequest) -> Response {
+    let mut response = DescribeTransactionsResponse::default();
+    for id in request.transactional_ids {
+        let state = match ask(&context, &id, TransactionQuestion::Describe).await {
+            TransactionAnswer::Described(view) => described(&view),
+            TransactionAnswer::Refused(error) => TransactionState::default().with_error_code(error.code()),
+            _ => TransactionState::default().with_error_code(ErrorCode::UnknownServerError.code()),
+        };
+        response.transaction_states.push(state.with_transactional_id(id));
+    }
+    Response::DescribeTransactions(response)
+}
+
+fn described(view: &TransactionView) -> TransactionState {
+    let mut topics: Vec<TopicData> = Vec::new();
+    // The partitions are sorted by topic name.
+    for partition in &view.partitions {
+        match topics.last_mut().filter(|last| **last.topic == *partition.topic) {
+            Some(last) => last.partitions.push(partition.partition),
+            None => topics.push(
+                TopicData::default()
+                    .with_topic(TopicName(text(&partition.topic)))
+                    .with_partitions(vec![partition.partition]),
+            ),
+        }
+    }
+    TransactionState::default()
+        .with_transaction_state(text(view.state.name()))
+        .with_transaction_timeout_ms(view.timeout_ms)
+        .with_transaction_start_time_ms(view.started_ms)
+        .with_producer_id(ProducerId(view.producer.id))
+        .with_producer_epoch(view.producer.epoch)
+        .with_topics(topics)
+}
+
+/// Handles a ListTransactions request, covering the coordinators on this node.
+pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest) -> Response {
+    let mut response = ListTransactionsResponse::default();
+    let is_known = |name: &&StrBytes| State::from_name(name).is_some() || PASSING_STATES.contains(&&***name);
+    response.unknown_state_filters =
+        request.state_filters.iter().filter(|name| !is_known(name)).cloned().collect();
+    let states: Vec<State> = request.state_filters.iter().filter_map(|name| State::from_name(name)).collect();
+    let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
+    let pattern = match pattern.map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose() {
+        Ok(pattern) => pattern,
+        Err(error) => {
+            tracing::debug!(%error, "the ListTransactions pattern is not a valid regular expression");
+            response.error_code = ErrorCode::InvalidRegularExpression.code();
+            return Response::ListTransactions(response);
+        }
+    };
+    let filter = ListFilter {
+        states: states.clone(),
+        producers: request.producer_id_filters.iter().map(|id| id.0).collect(),
+        duration_ms: request.duration_filter,
+    };
+    let chooses_none = states.is_empty() && !request.state_filters.is_empty();
+    let request = TransactionRequest { id: "".into(), question: TransactionQuestion::List(filter) };
+    let ask = |shard| context.router.ask(shard, Question::TransactionAll(Box::new(request.clone()))).1;
+    let answers: Vec<_> = context.router.shards().map(ask).collect();
+    let mut views = Vec::new();
+    for answer in answers {
+        let Some(Reply::TransactionAll(parts)) = answer.await else {
+            response.error_code = ErrorCode::CoordinatorNotAvailable.code();
+            continue;
+        };
+        for part in parts {
+            match part {
+                TransactionAnswer::Listed(listed) => views.extend(listed),
+                TransactionAnswer::Refused(error) => response.error_code = error.code(),
+                _ => {}
+            }
+        }
+    }
+    views.retain(|view| !chooses_none && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&view.id)));
+    views.sort_by(|one, other| one.id.cmp(&other.id));
+    let listed = |view: &TransactionView| {
+        ListedState::default()
+            .with_transactional_id(TransactionalId(text(&view.id)))
+            .with_producer_id(ProducerId(view.producer.id))
+            .with_transaction_state(text(view.state.name()))
+    };
+    if response.error_code == 0 {
+        response.transaction_states = views.iter().map(listed).collect();
+    }
+    Response::ListTransactions(response)
+}
+
+/// Handles a WriteTxnMarkers request for partitions that this node leads.
+pub async fn write_markers(context: Rc<HandlerContext>, request: WriteTxnMarkersRequest) -> Response {
+    let snapshot = context.router.snapshot();
+    let mut response = WriteTxnMarkersResponse::default();
+    let mut items = Vec::new();
+    for (number, marker) in request.markers.iter().enumerate() {
+        let mut topics = Vec::with_capacity(marker.topics.len());
+        for (topic, partitions) in &marker.topics {
+            let mut rows = Vec::with_capacity(partitions.len());
+            for partition in partitions {
+                let mut row = WritableTxnMarkerPartitionResult::default().with_partition_index(*partition);
+                match resolve_name(&snapshot, topic, *partition) {
+                    Ok(group) => {
+                        let item = MarkerItem {
+                            group,
+                            producer: ProducerEpoch { id: marker.producer_id, epoch: marker.producer_epoch },
+                            marker: Marker {
+                                commits: marker.commits,
+                                coordinator_epoch: marker.coordinator_epoch,
+                            },
+                            version: i16::from(marker.transaction_version),
+                        };
+                        items.push(((number, topics.len(), rows.len()), group, item));
+                    }
+                    Err(error) => row.error_code = error.code(),
+                }
+                rows.push(row);
+            }
+            topics.push(
+                WritableTxnMarkerTopicResult::default()
+                    .with_name(TopicName(topic.clone()))
+                    .with_partitions(rows),
+            );
+        }
+        response.markers.push(
+            WritableTxnMarkerResult::default()
+                .with_producer_id(ProducerId(marker.producer_id))
+                .with_topics(topics),
+        );
+    }
+    let answers = scatter(&context, items, Question::Markers, |reply| match reply {
+        Reply::Markers(errors) => errors,
+        _ => Vec::new(),
+    })
+    .await;
+    for ((marker, topic, partition), answer) in answers {
+        let error = answer.unwrap_or(ErrorCode::NotLeaderOrFollower);
+        response.markers[marker].topics[topic].partitions[partition].error_code = error.code();
+    }
+    Response::WriteTxnMarkers(response)
+}

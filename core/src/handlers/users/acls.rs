@@ -1,0 +1,200 @@
+//! DescribeAcls, CreateAcls and DeleteAcls, versions 1 to 3.
+//!
+//! Runs on the connection's shard. DescribeAcls reads the metadata snapshot. Changes go to the active
+//! controller. The response is sent only after this node has applied the change too, because tools read the
+//! ACLs back immediately.
+//!
+//! Invariant: a node without `[authorization]` in its node file rejects all three APIs, so that nobody relies
+//! on ACLs that are not enforced.
+
+use std::rc::Rc;
+
+use chronik_net::codec::messages::create_acls_response::AclCreationResult;
+use chronik_net::codec::messages::delete_acls_response::DeleteAclsFilterResult;
+use chronik_net::codec::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
+use chronik_net::codec::messages::{
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest,
+    DescribeAclsResponse,
+};
+use chronik_net::codec::{Request, Response, StrBytes};
+use chronik_security::acl::{AclSet, Binding};
+use kafka_protocol::ResponseError;
+
+use crate::handlers::cluster::metadata_changes::{ALTER_MS, ask};
+use crate::handlers::context::HandlerContext;
+use crate::metadata::controller::acls::described;
+use crate::shard::controller::{ControllerReply, ControllerRequest};
+
+/// Handles the three ACL APIs. Returns `None` for any other request.
+pub async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
+    let is_off = context.security.authorization.is_none();
+    let off = ResponseError::SecurityDisabled;
+    Some(match request {
+        Request::DescribeAcls(_) if is_off => {
+            Response::DescribeAcls(refused_listing(off, "No Authorizer is configured on the broker"))
+        }
+        Request::CreateAcls(request) if is_off => {
+            Response::CreateAcls(refused_creation(&request, off, "No Authorizer is configured."))
+        }
+        Request::DeleteAcls(request) if is_off => {
+            Response::DeleteAcls(refused_deletion(&request, off, "No Authorizer is configured."))
+        }
+        Request::DescribeAcls(request) => {
+            Response::DescribeAcls(describe(&context.router.snapshot().security.acls, &request))
+        }
+        Request::CreateAcls(request) => Response::CreateAcls(
+            match ask(context, ControllerRequest::CreateAcls(request.clone()), ALTER_MS).await {
+                ControllerReply::CreateAcls(response) => response,
+                ControllerReply::Refused(code, why) => refused_creation(&request, code, &why),
+                _ => refused_creation(&request, ResponseError::NotController, NO_LEADER),
+            },
+        ),
+        Request::DeleteAcls(request) => Response::DeleteAcls(
+            match ask(context, ControllerRequest::DeleteAcls(request.clone()), ALTER_MS).await {
+                ControllerReply::DeleteAcls(response) => response,
+                ControllerReply::Refused(code, why) => refused_deletion(&request, code, &why),
+                _ => refused_deletion(&request, ResponseError::NotController, NO_LEADER),
+            },
+        ),
+        _ => return None,
+    })
+}
+
+/// Error message for clients while there is no active controller.
+pub(crate) const NO_LEADER: &str = "There is no active controller at the moment.";
+
+/// Lists the bindings that match the filter, grouped by resource pattern.
+fn describe(acls: &AclSet, request: &DescribeAclsRequest) -> DescribeAclsResponse {
+    let filter = match described(request) {
+        Ok(filter) => filter,
+        Err(why) => return refused_listing(ResponseError::InvalidRequest, &why),
+    };
+    let mut resources: Vec<DescribeAclsResource> = Vec::new();
+    let mut last = None;
+    // Bindings with the same resource pattern are adjacent.
+    for binding in acls.find(&filter) {
+        let entry = AclDescription::default()
+            .with_principal(text(&binding.principal))
+            .with_host(text(&binding.host))
+            .with_operation(binding.operation.code())
+            .with_permission_type(binding.permission.code());
+        match resources.last_mut().filter(|_| last.as_ref().is_some_and(|last| is_same(last, &binding))) {
+            Some(resource) => resource.acls.push(entry),
+            None => resources.push(
+                DescribeAclsResource::default()
+                    .with_resource_type(binding.resource.code())
+                    .with_resource_name(text(&binding.name))
+                    .with_pattern_type(binding.pattern.code())
+                    .with_acls(vec![entry]),
+            ),
+        }
+        last = Some(binding);
+    }
+    DescribeAclsResponse::default().with_error_message(None).with_resources(resources)
+}
+
+fn is_same(one: &Binding, other: &Binding) -> bool {
+    (one.resource, one.pattern, &one.name) == (other.resource, other.pattern, &other.name)
+}
+
+fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+/// Builds a DescribeAcls error response.
+pub(crate) fn refused_listing(code: ResponseError, why: &str) -> DescribeAclsResponse {
+    DescribeAclsResponse::default().with_error_code(code.code()).with_error_message(Some(text(why)))
+}
+
+/// Builds a CreateAcls response in which every binding has the given error.
+pub(crate) fn refused_creation(
+    request: &CreateAclsRequest,
+    code: ResponseError,
+    why: &str,
+) -> CreateAclsResponse {
+    let row = AclCreationResult::default().with_error_code(code.code()).with_error_message(Some(text(why)));
+    CreateAclsResponse::default().with_results(vec![row; request.creations.len()])
+}
+
+/// Builds a DeleteAcls response in which every filter has the given error.
+pub(crate) fn refused_deletion(
+    request: &DeleteAclsRequest,
+    code: ResponseError,
+    why: &str,
+) -> DeleteAclsResponse {
+    let row =
+        DeleteAclsFilterResult::default().with_error_code(code.code()).with_error_message(Some(text(why)));
+    DeleteAclsResponse::default().with_filter_results(vec![row; request.filters.len()])
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_security::acl::{Operation, PatternFilter, PatternType, Permission, ResourceType};
+
+    use super::*;
+
+    fn binding(resource: ResourceType, name: &str, operation: Operation) -> Binding {
+        Binding {
+            resource,
+            pattern: PatternType::Literal,
+            name: name.into(),
+            principal: "User:alice".into(),
+            host: "*".into(),
+            operation,
+            permission: Permission::Allow,
+        }
+    }
+
+    /// Returns the type, name and operations of each resource in the response.
+    fn found(resource_type: i8, name: Option<&str>) -> Vec<(i8, String, Vec<i8>)> {
+        let acls = AclSet::from_iter([
+            binding(ResourceType::Topic, "a", Operation::Read),
+            binding(ResourceType::Topic, "a", Operation::Write),
+            binding(ResourceType::Topic, "b", Operation::Read),
+            binding(ResourceType::Group, "a", Operation::Read),
+        ]);
+        let request = DescribeAclsRequest::default()
+            .with_resource_type_filter(resource_type)
+            .with_resource_name_filter(name.map(text))
+            .with_pattern_type_filter(PatternFilter::Match.code())
+            .with_principal_filter(None)
+            .with_host_filter(None)
+            .with_operation(1)
+            .with_permission_type(1);
+        let response = describe(&acls, &request);
+        assert_eq!(response.error_code, 0);
+        let row = |resource: &DescribeAclsResource| {
+            let operations = resource.acls.iter().map(|entry| entry.operation).collect();
+            (resource.resource_type, resource.resource_name.to_string(), operations)
+        };
+        response.resources.iter().map(row).collect()
+    }
+
+    #[test]
+    fn bindings_are_listed_by_their_pattern() {
+        let (a, b) = ((2, "a".to_owned(), vec![3, 4]), (2, "b".to_owned(), vec![3]));
+        let group = (3, "a".to_owned(), vec![3]);
+        assert_eq!(found(1, None), [a.clone(), b.clone(), group.clone()]);
+        assert_eq!(found(2, None), [a.clone(), b]);
+        assert_eq!(found(1, Some("a")), [a, group]);
+    }
+
+    #[test]
+    fn rejects_filter_with_unknown_resource_type() {
+        let request =
+            DescribeAclsRequest::default().with_resource_type_filter(99).with_pattern_type_filter(3);
+        let response = describe(&AclSet::default(), &request);
+        assert_eq!(response.error_code, ResponseError::InvalidRequest.code());
+        assert!(response.error_message.is_some_and(|why| why.contains("99")));
+    }
+
+    #[test]
+    fn rejected_change_has_an_error_for_each_entry() {
+        let creation = CreateAclsRequest::default().with_creations(vec![Default::default(); 3]);
+        let refused = refused_creation(&creation, ResponseError::SecurityDisabled, "off");
+        assert_eq!(refused.results.iter().map(|row| row.error_code).collect::<Vec<_>>(), [54; 3]);
+        let deletion = DeleteAclsRequest::default().with_filters(vec![Default::default(); 2]);
+        let refused = refused_deletion(&deletion, ResponseError::SecurityDisabled, "off");
+        assert_eq!(refused.filter_results.iter().map(|row| row.error_code).collect::<Vec<_>>(), [54; 2]);
+    }
+}

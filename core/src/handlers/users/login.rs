@@ -1,0 +1,210 @@
+//! SaslHandshake and SaslAuthenticate: client authentication.
+//!
+//! Runs on the connection's shard, before any other decoding. `security::login` decides how each frame is
+//! treated.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use chronik_net::codec::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
+use chronik_net::codec::{
+    ErrorCode, Request, RequestHeader, Response, ResponseFrame, decode_request, encode_response,
+};
+use chronik_net::rt::clock;
+use chronik_net::rt::executor::sleep;
+use chronik_security::sasl::{Mechanism, PasswordCheck, Refusal};
+use kafka_protocol::protocol::StrBytes;
+
+use crate::handlers::context::{Connection, HandlerContext};
+use crate::handlers::dispatch::{Outcome, Started, frame};
+use crate::metadata::security::SecurityState;
+use crate::security::login::{Admission, Pending, Progress};
+use crate::security::verifiers::Known;
+
+/// `connection.failed.authentication.delay.ms`: the time from receiving an invalid token to sending the error
+/// response.
+const FAILURE_DELAY_MS: u64 = 100;
+
+/// Reason for closing a connection whose client would be authorized with ACLs that may be stale.
+pub const TURNED_AWAY: &str = "this node may have missed changes to the client's permissions";
+
+/// First SaslAuthenticate version that returns the session lifetime.
+const LIFETIME_FROM: i16 = 1;
+
+/// Handles a frame that is part of authentication, or a request that is not allowed before authentication.
+///
+/// # Errors
+/// Returns the frame unchanged if it is a regular request to be served.
+pub fn take(
+    context: &Rc<HandlerContext>,
+    connection: &mut Connection,
+    request_frame: BytesMut,
+) -> Result<Started, BytesMut> {
+    let snapshot = context.router.snapshot();
+    let key = request_frame.first_chunk::<2>().map(|key| i16::from_be_bytes(*key));
+    match connection.client.admit(key, &snapshot.security, wall_ms()) {
+        Admission::Serve if is_turned_away(context, connection) => {
+            return Ok(Started::Ended(Outcome::Refuse(TURNED_AWAY)));
+        }
+        Admission::Serve | Admission::Versions => return Err(request_frame),
+        Admission::Close(why) => return Ok(refuse(context, connection, &why)),
+        Admission::Token => {
+            return Ok(authenticate(context, connection, &snapshot.security, &request_frame, None));
+        }
+        Admission::Handshake | Admission::Authenticate => {}
+    }
+    let (header, request) = match decode_request(request_frame) {
+        Ok(decoded) => decoded,
+        Err(error) => return Ok(refuse(context, connection, &error)),
+    };
+    Ok(match request {
+        Request::SaslHandshake(request) => choose(connection, &header, &request.mechanism),
+        Request::SaslAuthenticate(request) => {
+            authenticate(context, connection, &snapshot.security, &request.auth_bytes, Some(header))
+        }
+        _ => Started::Ended(Outcome::Close),
+    })
+}
+
+/// Handles a SaslHandshake request.
+fn choose(connection: &mut Connection, header: &RequestHeader, mechanism: &str) -> Started {
+    let is_known = !connection.client.is_stranger();
+    let (error, mechanisms) = connection.client.choose(mechanism, header.api_version, wall_ms());
+    let response = SaslHandshakeResponse::default()
+        .with_error_code(error.code())
+        .with_mechanisms(mechanisms.into_iter().map(StrBytes::from_static_str).collect());
+    let outcome = frame(encode_response(header, Response::SaslHandshake(response)));
+    Started::Ended(if error == ErrorCode::None || is_known {
+        outcome
+    } else {
+        outcome.then_close("unsupported SASL mechanism")
+    })
+}
+
+/// Processes a SASL token. The token comes from a SaslAuthenticate request if `header` is set, and is a raw
+/// frame without a request header otherwise.
+fn authenticate(
+    context: &Rc<HandlerContext>,
+    connection: &mut Connection,
+    state: &SecurityState,
+    token: &[u8],
+    header: Option<RequestHeader>,
+) -> Started {
+    let reply = Reply {
+        context: context.clone(),
+        header,
+        mechanism: connection.client.mechanism(),
+        peer: connection.peer.ip(),
+        listener: connection.listener.clone(),
+        came_ms: clock::monotonic_ms(),
+    };
+    let verifiers = Known { security: &context.security, state };
+    let progress = connection.client.take_token(token, &verifiers, state, wall_ms());
+    match progress {
+        None => Started::Ended(reply.send(ErrorCode::IllegalSaslState, None, Vec::new(), 0)),
+        Some(Progress::More(answer)) => Started::Ended(reply.send(ErrorCode::None, None, answer, 0)),
+        Some(Progress::Known(answer, lifetime_ms)) => Started::Ended(reply.welcome(answer, lifetime_ms)),
+        Some(Progress::Refused(why)) => Started::Later(Box::pin(reply.refuse(why))),
+        Some(Progress::Check(check, pending)) => {
+            Started::Later(Box::pin(async move { reply.check(check, pending).await }))
+        }
+    }
+}
+
+/// The state needed to respond to a SASL token.
+struct Reply {
+    context: Rc<HandlerContext>,
+    /// `None` for a raw token, whose response is raw as well.
+    header: Option<RequestHeader>,
+    mechanism: Option<Mechanism>,
+    peer: IpAddr,
+    listener: Arc<str>,
+    came_ms: u64,
+}
+
+impl Reply {
+    fn send(&self, error: ErrorCode, text: Option<String>, token: Vec<u8>, lifetime_ms: u64) -> Outcome {
+        let Some(header) = &self.header else {
+            return match error {
+                ErrorCode::None => Outcome::Reply(ResponseFrame::bare(token)),
+                _ => Outcome::Close,
+            };
+        };
+        let mut response = SaslAuthenticateResponse::default()
+            .with_error_code(error.code())
+            .with_error_message(text.map(StrBytes::from_string))
+            .with_auth_bytes(token.into());
+        if header.api_version >= LIFETIME_FROM {
+            response.session_lifetime_ms = i64::try_from(lifetime_ms).unwrap_or(i64::MAX);
+        }
+        frame(encode_response(header, Response::SaslAuthenticate(response)))
+    }
+
+    /// Counts a successful authentication and builds its response.
+    fn welcome(&self, token: Vec<u8>, lifetime_ms: u64) -> Outcome {
+        self.context.security.audit.counts.login(self.mechanism, true);
+        self.send(ErrorCode::None, None, token, lifetime_ms)
+    }
+
+    /// Records a failure, then waits. The delay slows down guessing and keeps the response time from
+    /// revealing what was wrong.
+    async fn fail(&self, why: &dyn std::fmt::Display) {
+        self.context.security.audit.counts.login(self.mechanism, false);
+        self.context.security.audit.failed_login(self.peer, &self.listener, why);
+        let left_ms = (self.came_ms + FAILURE_DELAY_MS).saturating_sub(clock::monotonic_ms());
+        sleep(Duration::from_millis(left_ms)).await;
+    }
+
+    /// Rejects the token with a message that reveals only the mechanism.
+    async fn refuse(self, why: Refusal) -> Outcome {
+        self.fail(&why).await;
+        let name = self.mechanism.map_or("", Mechanism::name);
+        let text = format!(
+            "Authentication failed during authentication due to invalid credentials with SASL mechanism {name}"
+        );
+        self.send(ErrorCode::SaslAuthenticationFailed, Some(text), Vec::new(), 0)
+            .then_close("authentication failed")
+    }
+
+    async fn check(self, check: PasswordCheck, pending: Pending) -> Outcome {
+        let checked = match &self.context.password_thread {
+            Some(thread) => thread.check(self.peer, check).await,
+            None => None,
+        };
+        let known = match checked {
+            // The client will retry later.
+            None => {
+                let why = "too many concurrent authentication attempts";
+                self.fail(&why).await;
+                return Outcome::Refuse(why);
+            }
+            Some(Err(why)) => Err(why),
+            Some(Ok(login)) => pending.settle(&login, &self.context.router.snapshot().security, wall_ms()),
+        };
+        match known {
+            Ok(lifetime_ms) => self.welcome(Vec::new(), lifetime_ms),
+            Err(why) => self.refuse(why).await,
+        }
+    }
+}
+
+/// Closes a connection whose client sent a request that is not allowed in its authentication state.
+fn refuse(context: &HandlerContext, connection: &Connection, why: &dyn std::fmt::Display) -> Started {
+    context.security.audit.counts.login(connection.client.mechanism(), false);
+    context.security.audit.failed_login(connection.peer.ip(), &connection.listener, why);
+    Started::Ended(Outcome::Refuse("the request is not allowed in the connection's authentication state"))
+}
+
+fn is_turned_away(context: &HandlerContext, connection: &Connection) -> bool {
+    let identity = connection.client.identity();
+    identity.is_some_and(|identity| {
+        context.security.turns_away(identity, connection.peer.ip(), clock::boottime_ms)
+    })
+}
+
+fn wall_ms() -> u64 {
+    clock::wall_ms().unsigned_abs()
+}

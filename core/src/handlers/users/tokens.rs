@@ -1,0 +1,251 @@
+//! CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken and DescribeDelegationToken.
+//!
+//! Runs on the connection's shard. DescribeDelegationToken reads the metadata snapshot; changes go to the
+//! active controller. Authorization happens here, because it depends on the token's owner.
+//!
+//! Invariants: anonymous clients, and clients that authenticated with a delegation token, cannot create,
+//! renew, expire or describe tokens. The HMAC in a request is never forwarded to the controller.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use chronik_net::codec::messages::describe_delegation_token_response::{
+    DescribedDelegationToken, DescribedDelegationTokenRenewer,
+};
+use chronik_net::codec::messages::{
+    CreateDelegationTokenRequest, CreateDelegationTokenResponse, DescribeDelegationTokenRequest,
+    DescribeDelegationTokenResponse, ExpireDelegationTokenResponse, RenewDelegationTokenResponse,
+};
+use chronik_net::codec::{Request, Response, StrBytes};
+use chronik_net::rt::clock;
+use chronik_security::acl::{Operation, ResourceType, check_principal};
+use chronik_security::principal::{Principal, USER};
+use chronik_security::sasl::delegation::{Grant, Secret, Token, fingerprint};
+use kafka_protocol::ResponseError;
+
+use crate::handlers::cluster::metadata_changes::{ALTER_MS, ask};
+use crate::handlers::context::HandlerContext;
+use crate::metadata::security::TokenChange;
+use crate::security::access::Access;
+use crate::security::identity::Identity;
+use crate::shard::controller::{ControllerReply, ControllerRequest};
+
+/// Maximum number of renewers per token. Every node keeps them in memory.
+const RENEWERS_MAX: usize = 32;
+/// First version whose responses include the token requester.
+const REQUESTER_FROM: i16 = 3;
+
+/// The client that sent a delegation token request.
+pub struct Asker<'a> {
+    /// Handler context of the connection's shard.
+    pub context: &'a Rc<HandlerContext>,
+    /// The client's permissions.
+    pub access: &'a Access,
+    /// The client's identity.
+    pub identity: Arc<Identity>,
+    /// The client's IP address.
+    pub from: IpAddr,
+    /// API version of the request.
+    pub version: i16,
+}
+
+impl Asker<'_> {
+    /// Handles the four delegation token APIs. Returns `None` for any other request.
+    pub async fn answer(&self, request: Request) -> Option<Response> {
+        let in_answer = |end: Result<u64, ResponseError>| match end {
+            Ok(end_ms) => (0, signed(end_ms)),
+            Err(code) => (code.code(), -1),
+        };
+        Some(match request {
+            Request::CreateDelegationToken(request) => {
+                Response::CreateDelegationToken(self.create(&request).await.unwrap_or_else(|code| {
+                    CreateDelegationTokenResponse::default().with_error_code(code.code())
+                }))
+            }
+            Request::RenewDelegationToken(request) => {
+                let most_ms = self.context.router.snapshot().config.delegation_token_expiry_time_ms;
+                let after_ms = at_most(request.renew_period_ms, most_ms);
+                let (code, end_ms) = in_answer(self.end(&request.hmac, Some(after_ms)).await);
+                let response = RenewDelegationTokenResponse::default().with_error_code(code);
+                Response::RenewDelegationToken(response.with_expiry_timestamp_ms(end_ms))
+            }
+            Request::ExpireDelegationToken(request) => {
+                let after_ms = u64::try_from(request.expiry_time_period_ms).ok();
+                let (code, end_ms) = in_answer(self.end(&request.hmac, after_ms).await);
+                let response = ExpireDelegationTokenResponse::default().with_error_code(code);
+                Response::ExpireDelegationToken(response.with_expiry_timestamp_ms(end_ms))
+            }
+            Request::DescribeDelegationToken(request) => {
+                let response = DescribeDelegationTokenResponse::default();
+                Response::DescribeDelegationToken(match self.secret() {
+                    Ok(secret) => response.with_tokens(self.describe(secret, &request)),
+                    Err(code) => response.with_error_code(code.code()),
+                })
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns the node's token secret if this client may use the delegation token APIs.
+    fn secret(&self) -> Result<&Secret, ResponseError> {
+        if self.identity.token.is_some() || self.identity.principal == Principal::anonymous() {
+            return Err(ResponseError::DelegationTokenRequestNotAllowed);
+        }
+        self.context.security.token_secret.as_ref().ok_or(ResponseError::DelegationTokenAuthDisabled)
+    }
+
+    async fn create(
+        &self,
+        request: &CreateDelegationTokenRequest,
+    ) -> Result<CreateDelegationTokenResponse, ResponseError> {
+        let (secret, grant) = (self.secret()?, self.grant(request)?);
+        let thread =
+            self.context.password_thread.as_ref().ok_or(ResponseError::DelegationTokenAuthDisabled)?;
+        let issuer = secret.clone();
+        let token =
+            thread.run(self.from, move || issuer.issue(grant)).await.ok_or(ResponseError::RequestTimedOut)?;
+        self.change(TokenChange::Issue { token: Box::new(token.clone()) }).await?;
+        self.tell(&format_args!("delegation token created: {:?} for {:?}", token.id, token.grant.owner));
+        let row = self.row(&token, secret.hmac(&token).unwrap_or_default());
+        Ok(CreateDelegationTokenResponse::default()
+            .with_principal_type(row.principal_type)
+            .with_principal_name(row.principal_name)
+            .with_token_requester_principal_type(row.token_requester_principal_type)
+            .with_token_requester_principal_name(row.token_requester_principal_name)
+            .with_issue_timestamp_ms(row.issue_timestamp)
+            .with_expiry_timestamp_ms(row.expiry_timestamp)
+            .with_max_timestamp_ms(row.max_timestamp)
+            .with_token_id(row.token_id)
+            .with_hmac(row.hmac))
+    }
+
+    fn grant(&self, request: &CreateDelegationTokenRequest) -> Result<Grant, ResponseError> {
+        let requester = self.identity.principal.name().to_owned();
+        let owner = match request.owner_principal_name.as_deref() {
+            None | Some("") => requester.clone(),
+            Some(name) => user(request.owner_principal_type.as_deref().unwrap_or_default(), name)?,
+        };
+        let resource = Principal::user(&owner).to_string();
+        if owner != requester && !self.access.may(Operation::CreateTokens, ResourceType::User, &resource) {
+            return Err(ResponseError::DelegationTokenAuthorizationFailed);
+        }
+        if request.renewers.len() > RENEWERS_MAX {
+            return Err(ResponseError::InvalidRequest);
+        }
+        let renewers = request.renewers.iter().map(|one| user(&one.principal_type, &one.principal_name));
+        let (snapshot, now_ms) = (self.context.router.snapshot(), clock::wall_ms().unsigned_abs());
+        let lifetime_ms = at_most(request.max_lifetime_ms, snapshot.config.delegation_token_max_lifetime_ms);
+        let first_ms = lifetime_ms.min(snapshot.config.delegation_token_expiry_time_ms.unsigned_abs());
+        Ok(Grant {
+            owner,
+            requester,
+            renewers: renewers.collect::<Result<_, _>>()?,
+            issued_at_ms: now_ms,
+            expires_at_ms: now_ms + first_ms,
+            expires_at_ms_max: now_ms + lifetime_ms,
+        })
+    }
+
+    /// Sets a token to expire after `after_ms`, or immediately for `None`. Returns the new expiry time.
+    async fn end(&self, hmac: &[u8], after_ms: Option<u64>) -> Result<u64, ResponseError> {
+        self.secret()?;
+        let (fingerprint, now_ms) = (fingerprint(hmac), clock::wall_ms().unsigned_abs());
+        let stored = || self.context.router.snapshot().security.token_by(&fingerprint).cloned();
+        let (before, user) = (stored(), self.identity.principal.name().to_owned());
+        self.change(TokenChange::End { fingerprint: fingerprint.clone(), user, now_ms, after_ms }).await?;
+        let after = stored();
+        let end_ms = after.as_ref().map_or(now_ms, |token| token.grant.expires_at_ms);
+        let id = after.or(before).map(|token| token.id).unwrap_or_default();
+        self.tell(&format_args!("delegation token expires in {} ms: {id:?}", end_ms.saturating_sub(now_ms)));
+        Ok(end_ms)
+    }
+
+    async fn change(&self, change: TokenChange) -> Result<(), ResponseError> {
+        match ask(self.context, ControllerRequest::AlterToken(change), ALTER_MS).await {
+            ControllerReply::Done => Ok(()),
+            ControllerReply::Refused(code, why) => {
+                // The responses have no field for the reason, so log it.
+                if self.context.security.audit.may_log(&self.identity.principal) {
+                    self.tell(&format_args!("delegation token not changed: {why}"));
+                }
+                Err(code)
+            }
+            _ => Err(ResponseError::NotController),
+        }
+    }
+
+    fn tell(&self, what: &dyn std::fmt::Display) {
+        self.context.security.audit.changed(&self.identity.principal, self.from, what);
+    }
+
+    fn describe(
+        &self,
+        secret: &Secret,
+        request: &DescribeDelegationTokenRequest,
+    ) -> Vec<DescribedDelegationToken> {
+        let (snapshot, now_ms) = (self.context.router.snapshot(), clock::wall_ms().unsigned_abs());
+        let named: Option<std::collections::BTreeSet<&str>> = request.owners.as_ref().map(|owners| {
+            let users = owners.iter().filter(|one| &*one.principal_type == USER);
+            users.map(|one| &*one.principal_name).collect()
+        });
+        let is_asked_for = |grant: &Grant| {
+            let mut users = [&grant.owner, &grant.requester].into_iter().chain(&grant.renewers);
+            named.as_ref().is_none_or(|named| users.any(|user| named.contains(user.as_str())))
+        };
+        // Apply the ACLs even if the node is configured only to log denials, because the response contains
+        // the HMACs, which are the tokens' passwords.
+        let is_seen = |token: &Token| {
+            let owner = Principal::user(&token.grant.owner).to_string();
+            token.grant.concerns(self.identity.principal.name())
+                || self.access.has(Operation::Describe, ResourceType::DelegationToken, &token.id)
+                || self.access.has(Operation::DescribeTokens, ResourceType::User, &owner)
+        };
+        let good = snapshot.security.tokens.values().filter(|token| token.grant.expires_at_ms >= now_ms);
+        good.filter(|token| is_asked_for(&token.grant) && is_seen(token))
+            .filter_map(|token| Some(self.row(token, secret.hmac(token)?)))
+            .collect()
+    }
+
+    fn row(&self, token: &Token, hmac: Vec<u8>) -> DescribedDelegationToken {
+        let text = |text: &str| StrBytes::from_string(text.to_owned());
+        let renewer = |name: &String| {
+            DescribedDelegationTokenRenewer::default()
+                .with_principal_type(text(USER))
+                .with_principal_name(text(name))
+        };
+        let grant = &token.grant;
+        let mut row = DescribedDelegationToken::default()
+            .with_principal_type(text(USER))
+            .with_principal_name(text(&grant.owner))
+            .with_issue_timestamp(signed(grant.issued_at_ms))
+            .with_expiry_timestamp(signed(grant.expires_at_ms))
+            .with_max_timestamp(signed(grant.expires_at_ms_max))
+            .with_token_id(text(&token.id))
+            .with_hmac(hmac.into())
+            .with_renewers(grant.renewers.iter().map(renewer).collect());
+        if self.version >= REQUESTER_FROM {
+            row.token_requester_principal_type = text(USER);
+            row.token_requester_principal_name = text(&grant.requester);
+        }
+        row
+    }
+}
+
+/// Validates a principal of type `User` and returns its name.
+fn user(kind: &str, name: &str) -> Result<String, ResponseError> {
+    if kind != USER {
+        return Err(ResponseError::InvalidPrincipalType);
+    }
+    check_principal(&Principal::user(name).to_string()).map_err(|_| ResponseError::InvalidRequest)?;
+    Ok(name.to_owned())
+}
+
+/// Caps a requested duration at `most_ms`. A value that is not positive selects the maximum.
+fn at_most(asked_ms: i64, most_ms: i64) -> u64 {
+    (if asked_ms > 0 { asked_ms.min(most_ms) } else { most_ms }).unsigned_abs()
+}
+
+fn signed(time_ms: u64) -> i64 {
+    i64::try_from(time_ms).unwrap_or(i64::MAX)
+}
