@@ -1,50 +1,50 @@
-//! The chronik broker: shards, partitions, metadata, coordinators, request handlers and the `chronik-server`
-//! binary.
+//! The chronik broker: the node that runs the shards, its request handlers, and the `chronik-server` binary.
 //!
 //! # Path of a produce request
 //! ```text
-//! net/src/connection/reader.rs      reads a frame; the requests of a connection start in order
-//! core/src/handlers/dispatch.rs     decodes it and splits off the records without copying them
-//! core/src/handlers/data/produce.rs      builds one part (slice) per shard that owns requested partitions
-//! core/src/runtime/router.rs        sends each slice to its shard
-//! core/src/runtime/pump.rs          one loop iteration: the shard receives the slice, then runs a step
-//! core/shard/src/lib.rs               `handle`, `serve`
-//! core/shard/src/clients/produce.rs   checks capacity and that this replica is the leader
-//! core/shard/src/partition/append.rs  validates; writes sequence, offset and epoch into the batch
-//! raft/src/driver/propose.rs          proposes an entry to the partition's Raft group
-//! core/shard/src/clients/acks.rs      the request waits for the durability that `acks` requires
-//! core/shard/src/turn.rs              adds the entry to the next WAL write
-//! core/src/runtime/wal_task.rs      one write and one fdatasync for the whole WAL write
-//! core/src/runtime/pump.rs          a later loop iteration, once the write is durable
-//! core/shard/src/turn.rs              commits the entry
-//! core/shard/src/partition/apply.rs   advances the high watermark
-//! core/shard/src/clients/acks.rs      completes the request that waited for exactly this (index, term)
-//! core/shard/src/clients/produce.rs   replies once all batches of the slice are complete
-//! core/src/runtime/router.rs        returns the reply to the connection's shard
-//! core/src/handlers/data/produce.rs      collects the slices and encodes the response
-//! net/src/connection/writer.rs      sends responses in request order, in one vectored write
+//! net/src/connection/reader.rs          reads a frame; the requests of a connection start in order
+//! core/src/handlers/dispatch.rs         decodes it and splits off the records without copying them
+//! core/src/handlers/data/produce.rs     builds one part (slice) per shard that owns requested partitions
+//! core/src/runtime/router.rs            sends each slice to its shard
+//! core/src/runtime/pump.rs              one loop iteration: the shard receives the slice, then runs a step
+//! core/shard/src/lib.rs                 `handle`, `serve`
+//! core/shard/src/clients/produce.rs     checks capacity and that this replica is the leader
+//! core/shard/src/partition/append.rs    validates; writes sequence, offset and epoch into the batch
+//! raft/src/driver/propose.rs            proposes an entry to the partition's Raft group
+//! core/shard/src/clients/acks.rs        the request waits for the durability that `acks` requires
+//! core/shard/src/turn.rs                adds the entry to the next WAL write
+//! core/src/runtime/wal_task.rs          one write and one fdatasync for the whole WAL write
+//! core/src/runtime/pump.rs              a later loop iteration, once the write is durable
+//! core/shard/src/turn.rs                commits the entry
+//! core/shard/src/partition/apply.rs     advances the high watermark
+//! core/shard/src/clients/acks.rs        completes the request that waited for exactly this (index, term)
+//! core/shard/src/clients/produce.rs     replies once all batches of the slice are complete
+//! core/src/runtime/router.rs            returns the reply to the connection's shard
+//! core/src/handlers/data/produce.rs     collects the slices and encodes the response
+//! net/src/connection/writer.rs          sends responses in request order, in one vectored write
 //! ```
 //! # Path of a fetch request
 //! ```text
-//! core/src/handlers/data/fetch.rs        splits the fetch session's partitions by owning shard; routed as above
-//! core/shard/src/clients/fetch/mod.rs  reads each partition; replies when there is enough data
-//! core/shard/src/partition/read.rs    returns the batches in memory, or their position in a segment file
-//! core/shard/src/turn.rs              with too little data, reads again when a high watermark advances
+//! core/src/handlers/data/fetch.rs       splits the fetch session's partitions by owning shard; routed as above
+//! core/shard/src/clients/fetch/mod.rs   reads each partition; replies when there is enough data
+//! core/shard/src/partition/read.rs      returns the batches in memory, or their position in a segment file
+//! core/shard/src/turn.rs                with too little data, reads again when a high watermark advances
 //! ```
 //! A helper thread reads data that is only in a file ([`shard::Job`]).
 //!
 //! # Modules, from top to bottom
 //! A module imports only from lower layers (`core/tests/layers.rs`).
-//! 1. [`cli`]: the command line. [`console`]: `topic`, `produce`, `consume`, `group`. [`security_command`]:
-//!    `security`, `user`, `acl`. [`cluster_command`]: `cluster`. All commands are plain Kafka clients.
+//! 1. [`cli`]: the command line. [`cluster_command`]: the `cluster` commands, including offline recovery.
 //! 2. [`node`]: startup, recovery, shutdown.
-//! 3. [`handlers`]: one file per API family, run on the connection's shard; every decoded request passes
-//!    through `dispatch.rs`. [`admin`]: the HTTP endpoint. [`security`]: authentication and authorization.
-//! 4. [`runtime`]: the I/O around a running shard. [`shard`]: the pure state machine.
-//! 5. [`metadata`]: the metadata log (topics and configs), its state, and the snapshot that every shard
-//!    reads.
-//! 6. [`coordinator`]: consumer groups. [`config`]: node and topic configuration. [`metrics`]: per-shard
-//!    counters.
+//! 3. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
+//!    `dispatch.rs`. `admin`: the HTTP endpoint. [`security`]: authentication and authorization.
+//! 4. `runtime`: the I/O around a running shard.
+//!
+//! # Re-exported crates
+//! - [`shard`]: the pure state machine of a shard, and its metrics.
+//! - [`metadata`]: the metadata log, its state, the controller, and the snapshot that every shard reads.
+//! - [`coordinator`]: groups, share partitions and transactions. [`config`]: node and topic configuration.
+//! - [`console`], [`security_command`]: commands that are plain Kafka clients.
 //!
 //! # Invariants
 //! - A partition is changed only by the shard that owns it. State that several shards read is an immutable

@@ -7,15 +7,13 @@ use std::path::Path;
 const LAYERS: &[&[&str]] = &[
     &["bin"],
     &["cli"],
-    &["console", "security_command"],
     &["cluster_command"],
     &["node"],
     &["handlers", "admin"],
     &["security"],
     &["runtime"],
-    &["shard"],
-    &["metadata"],
-    &["config", "coordinator", "metrics"],
+    // Re-exported crates, which cannot import this one.
+    &["console", "security_command", "shard", "metadata", "config", "coordinator", "metrics"],
 ];
 
 fn layer(module: &str) -> usize {

@@ -105,7 +105,7 @@ fn variables() -> Result<BTreeMap<String, String>, String> {
 }
 
 fn log_to_stderr(config: &ServerConfig) -> Result<(), String> {
-    let filter = EnvFilter::try_new(&config.log).map_err(|error| {
+    let filter = EnvFilter::try_new(server::log_filter(&config.log)).map_err(|error| {
         format!("--log (or CHRONIK_LOG) '{}': {error}; try 'info' or 'info,chronik_core=debug'", config.log)
     })?;
     // Use colours only on a terminal (not in a file, pipe or journal), and never if NO_COLOR is set

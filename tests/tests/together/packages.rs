@@ -27,8 +27,9 @@ fn features(choice: &[&str]) -> BTreeSet<String> {
 fn every_build_has_one_set_of_features() {
     let workspace = features(&["--workspace"]);
     for package in
-        ["chronik-wal", "chronik-raft", "chronik-net", "chronik-core", "chronik-bench", "chronik-tests"]
+        ["wal", "raft", "net", "net-client", "core", "core-coordinator", "core-shard", "bench", "tests"]
     {
+        let package = &format!("chronik-{package}");
         let alone = features(&["--package", package]);
         let other: Vec<_> = alone.difference(&workspace).collect();
         assert!(

@@ -6,21 +6,57 @@ use crate::suggest::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The crates that log, and the audit log's target.
-const CRATES: [&str; 13] = [
+const CRATES: [&str; 21] = [
     "audit",
     "chronik_core",
+    "chronik_core_cli",
+    "chronik_core_config",
+    "chronik_core_coordinator",
+    "chronik_core_metadata",
+    "chronik_core_shard",
     "chronik_net",
+    "chronik_net_client",
+    "chronik_net_codec",
     "chronik_raft",
     "chronik_security",
     "chronik_server",
     "chronik_text",
     "chronik_wal",
+    "chronik_wal_format",
     "glommio",
     "raft",
     "rustls",
     "ureq",
     "ureq_proto",
 ];
+
+/// Module paths that filters may name, and the log target of each one's code.
+const ALIASES: [(&str, &str); 11] = [
+    ("chronik_core::admin::signpost", "chronik_net_client::signpost"),
+    ("chronik_core::config", "chronik_core_config"),
+    ("chronik_core::coordinator", "chronik_core_coordinator"),
+    ("chronik_core::handlers::configs", "chronik_core::handlers::cluster::configs"),
+    ("chronik_core::handlers::metadata_changes", "chronik_core::handlers::cluster::metadata_changes"),
+    ("chronik_core::handlers::rights", "chronik_core::handlers::authorization"),
+    ("chronik_core::handlers::transaction_admin", "chronik_core::handlers::transactions::transaction_admin"),
+    ("chronik_core::metadata", "chronik_core_metadata"),
+    ("chronik_core::metrics", "chronik_core_shard::metrics"),
+    ("chronik_core::shard", "chronik_core_shard"),
+    ("chronik_net::codec", "chronik_net_codec"),
+];
+
+/// Returns the filter for these log levels, with each aliased module path replaced by its log target.
+#[must_use]
+pub fn log_filter(levels: &str) -> String {
+    let translate = |part: &str| {
+        let replaced = ALIASES.iter().find_map(|(path, target)| {
+            let rest = part.trim_start().strip_prefix(path)?;
+            (rest.is_empty() || rest.starts_with([':', '=', '[', ' '])).then(|| format!("{target}{rest}"))
+        });
+        replaced.unwrap_or_else(|| part.to_owned())
+    };
+    levels.split(',').map(translate).collect::<Vec<_>>().join(",")
+}
 
 /// Validates log levels. The error describes the problem and the fix.
 pub(super) fn check(levels: &str) -> Result<(), String> {
@@ -102,6 +138,19 @@ mod tests {
         ] {
             let error = check(wrong).unwrap_err();
             assert!(error.starts_with(said), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn module_paths_of_split_crates_are_translated() {
+        assert_eq!(
+            log_filter(
+                "info,chronik_core::shard=debug,chronik_core::metadata::state,chronik_core::metrics[x]=off"
+            ),
+            "info,chronik_core_shard=debug,chronik_core_metadata::state,chronik_core_shard::metrics[x]=off"
+        );
+        for same in ["chronik_core=debug", "chronik_core::handlers=trace", "chronik_core::sharding=off", ""] {
+            assert_eq!(log_filter(same), same);
         }
     }
 

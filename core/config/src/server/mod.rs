@@ -13,6 +13,7 @@ use chronik_net::rt::executor::Runtime;
 use chronik_wal_format::types::NodeId;
 use thiserror::Error;
 
+pub use self::levels::log_filter;
 use super::cli::StartArgs;
 use super::layers::ConfigMap;
 use super::timing::RaftTiming;
