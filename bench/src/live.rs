@@ -1,6 +1,7 @@
 //! Prometheus metrics of the run in progress (`--prometheus-port`). The reporter adds each thread's sample as
 //! it arrives. A dedicated thread serves `GET /metrics` on all addresses of the host.
 
+use std::net::TcpListener;
 use std::sync::atomic::AtomicU64;
 use std::thread;
 
@@ -11,12 +12,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use tiny_http::{Header, Method, Request, Response, Server};
 
 use crate::schedule::{Phase, Span};
+use crate::scrape;
 use crate::stats::{Part, Sample};
 
-const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Percentiles of the last interval's latency.
 const QUANTILES: [(&str, f64); 4] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99), ("0.999", 0.999)];
 
@@ -48,13 +48,14 @@ impl Live {
     pub fn serve(port: u16) -> Result<Self> {
         let live = Self::default();
         let registry = live.registry();
-        let server = Server::http(("0.0.0.0", port))
+        let listener = TcpListener::bind(("0.0.0.0", port))
             .map_err(|error| anyhow!("cannot listen on port {port} for Prometheus: {error}"))?;
         thread::spawn(move || {
-            for request in server.incoming_requests() {
-                // A client that disconnects before the response is not an error.
-                let _ = answer(request, &registry);
-            }
+            scrape::serve(&listener, || {
+                let mut text = String::new();
+                encode(&mut text, &registry).expect("writing to a string succeeds");
+                text
+            });
         });
         Ok(live)
     }
@@ -96,17 +97,6 @@ impl Live {
             self.latency_seconds.get_or_create(&Quantile { quantile: name }).set(latency_us as f64 / 1e6);
         }
     }
-}
-
-fn answer(request: Request, registry: &Registry) -> std::io::Result<()> {
-    if request.method() != &Method::Get || request.url() != "/metrics" {
-        let elsewhere = Response::from_string("the metrics are at /metrics\n").with_status_code(404);
-        return request.respond(elsewhere);
-    }
-    let mut text = String::new();
-    encode(&mut text, registry).map_err(std::io::Error::other)?;
-    let kind = Header::from_bytes("Content-Type", CONTENT_TYPE).expect("a constant header is valid");
-    request.respond(Response::from_string(text).with_header(kind))
 }
 
 #[cfg(test)]

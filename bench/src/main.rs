@@ -65,6 +65,7 @@ mod round_trip;
 mod run;
 mod scenario;
 mod schedule;
+mod scrape;
 mod source;
 mod stats;
 mod topic;

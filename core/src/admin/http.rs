@@ -1,6 +1,6 @@
 //! The HTTP server: one accepting thread, one short-lived thread per connection, one request per connection.
 //!
-//! It is not taken from a crate because it needs limits that tiny_http lacks: a bounded number of threads, a
+//! Every resource has a limit: a bounded number of threads, a
 //! bounded request head, and one deadline each for all reading (including the TLS handshake) and all writing.
 //! A slow or hostile client therefore cannot hold resources for long or block other clients.
 
