@@ -50,7 +50,7 @@ fn refusal(servers: &str, line: &str) -> String {
 }
 
 fn interrupt(run: &Child) {
-    let sent = Command::new("kill").args(["-INT", &run.id().to_string()]).status().unwrap();
+    let sent = Command::new("sh").args(["-c", &format!("kill -INT {}", run.id())]).status().unwrap();
     assert!(sent.success());
 }
 

@@ -1,7 +1,7 @@
 //! A small loop-mounted file system (usually ext4) that one test can safely fill or make read-only. Mounting
 //! requires root.
 
-use crate::paths;
+use crate::{paths, toolchain};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -37,6 +37,7 @@ impl LoopDisk {
     }
 
     fn mount_with(mebibytes: u64, make: &mut Command) -> Option<Self> {
+        toolchain::assert_test_is_ignored("root");
         // SAFETY: geteuid has no preconditions and only reads this process's user id.
         if unsafe { libc::geteuid() } != 0 {
             eprintln!("skipped: only root can mount a small file system to fill");

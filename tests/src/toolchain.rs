@@ -20,6 +20,9 @@ const COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy"
 const REGISTRY: &str = "io.apicurio:apicurio-registry-app:3.3.3:tar.gz:all";
 const REGISTRY_JAVA: u32 = 21;
 
+/// The remedy for a missing operating system package.
+const INSTALL_PACKAGE: &str = "tests/run-ignored installs it";
+
 /// A set of clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Toolchain {
@@ -59,6 +62,7 @@ impl Toolchain {
     #[must_use]
     pub fn ready(self) -> bool {
         static DONE: [OnceLock<()>; 7] = [const { OnceLock::new() }; 7];
+        assert_test_is_ignored(self.name());
         let skipped = std::env::var("CHRONIK_SKIP_CLIENTS").unwrap_or_default();
         if skipped.split(',').any(|name| name.trim() == self.name()) {
             eprintln!("skipped: {} is listed in CHRONIK_SKIP_CLIENTS", self.name());
@@ -76,32 +80,9 @@ impl Toolchain {
             Toolchain::Registry => set_up_registry(),
             Toolchain::Go => set_up_go(),
             Toolchain::Node => set_up_node(),
-            Toolchain::Kcat => self.set_up_packages("kcat", "-V", &["kcat"]),
-            Toolchain::Chromium => {
-                // A browser cannot lay out a page without a font, and the chromium package only recommends
-                // fonts.
-                self.set_up_packages("chromium", "--version", &["chromium", "fonts-dejavu-core"]);
-            }
+            Toolchain::Kcat => self.run(Command::new("kcat").arg("-V"), INSTALL_PACKAGE),
+            Toolchain::Chromium => self.run(Command::new("chromium").arg("--version"), INSTALL_PACKAGE),
         }
-    }
-
-    /// Installs operating system packages, unless `program` can already be run with the argument `probe`.
-    fn set_up_packages(self, program: &str, probe: &str, packages: &[&str]) {
-        if Command::new(program).arg(probe).output().is_ok() {
-            return;
-        }
-        let names = packages.join(" ");
-        let remedy = format!("install {names} with apt-get");
-        // SAFETY: geteuid has no preconditions and only reads this process's user id.
-        if unsafe { libc::geteuid() } != 0 {
-            self.missing(&format!("{program} is not installed, and only root can install it"), &remedy);
-        }
-        eprintln!("installing {names} with apt-get");
-        let mut update = Command::new("apt-get");
-        self.run(update.arg("update").env("DEBIAN_FRONTEND", "noninteractive"), &remedy);
-        let mut install = Command::new("apt-get");
-        install.args(["install", "--yes", "--no-install-recommends"]).args(packages);
-        self.run(install.env("DEBIAN_FRONTEND", "noninteractive"), &remedy);
     }
 
     fn missing(self, what: &str, remedy: &str) -> ! {
@@ -126,7 +107,20 @@ impl Toolchain {
     }
 }
 
-/// Returns the path of the Python interpreter in the virtual environment.
+/// Panics in a test run that did not ask for ignored tests. A plain `cargo test` must need nothing but the
+/// build's own tools, so a test that needs more has to be marked `#[ignore]`.
+pub fn assert_test_is_ignored(needed: &str) {
+    let is_test =
+        std::env::current_exe().is_ok_and(|path| path.parent().is_some_and(|of| of.ends_with("deps")));
+    let runs_ignored =
+        std::env::args().any(|argument| argument == "--ignored" || argument == "--include-ignored");
+    assert!(
+        !is_test || runs_ignored,
+        "this test needs {needed}: mark it #[ignore], or pass --include-ignored"
+    );
+}
+
+/// Returns the interpreter of the virtual environment.
 #[must_use]
 pub fn python() -> PathBuf {
     paths::clients().join("python/bin/python")

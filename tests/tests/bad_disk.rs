@@ -56,6 +56,7 @@ fn refuses(broker: &mut Broker, hints: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn a_read_only_data_directory_is_refused() {
     let Some(disk) = LoopDisk::mount(32) else { return };
     disk.set_read_only(true);
@@ -74,6 +75,7 @@ fn a_data_directory_that_is_a_file_is_refused() {
 
 /// The disk has too little space for the WAL at startup.
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn a_disk_too_small_is_refused() {
     let Some(disk) = LoopDisk::mount(40) else { return };
     let mut broker = Broker::prepare("small-disk", Options::default().data_dir(&disk.path().join("data")));
@@ -83,6 +85,7 @@ fn a_disk_too_small_is_refused() {
 /// Rule 5: on a full disk, produce requests fail with a retriable error while reads and deletes continue, and
 /// the broker recovers by itself when space is freed. No acknowledged record is lost, even across a restart.
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn full_disk_rejects_produce_and_recovers_automatically() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount(1024) else { return };
@@ -127,6 +130,7 @@ fn full_disk_rejects_produce_and_recovers_automatically() {
 /// it writes a record. The broker must acknowledge only records that are on disk, keep running, and recover
 /// by itself when space is freed.
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn full_copy_on_write_disk_rejects_produce_and_recovers_automatically() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount_btrfs(512) else { return };

@@ -7,6 +7,7 @@ use chronik_tests::{lock, report};
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn compare_measures_both_sides_and_renders_ratios() {
     if !Toolchain::Java.ready() {
         return;

@@ -144,6 +144,7 @@ fn check_acknowledged(topic: &str, read: &[ReadRecord], acknowledged: &[(i64, u6
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn java_idempotent_producer_through_twenty_kills() {
     if Toolchain::Java.ready() {
         let mut command = java();
@@ -153,6 +154,7 @@ fn java_idempotent_producer_through_twenty_kills() {
 }
 
 #[test]
+#[ignore = "needs Python: run tests/run-ignored"]
 fn librdkafka_idempotent_producer_through_twenty_kills() {
     if Toolchain::Python.ready() {
         let mut command = python("with_confluent.py");

@@ -60,6 +60,7 @@ const CLIENTS: [Clients; 4] = [
 /// In each round, all clients run one scenario each at the same time. They bootstrap from one node, which
 /// changes from round to round. The other two nodes are restarted meanwhile.
 #[test]
+#[ignore = "needs Java, Python and Go: run tests/run-ignored"]
 fn clients_keep_working_while_nodes_restart() {
     let clients: Vec<&Clients> = CLIENTS.iter().filter(|clients| clients.toolchain.ready()).collect();
     let _machine = lock::alone();
@@ -166,6 +167,7 @@ fn coordinator(connection: &mut Connection, group: &str) -> i32 {
 /// the former coordinator. If the response carried only a request-level NOT_COORDINATOR, librdkafka would
 /// hang forever (librdkafka issue 5586).
 #[test]
+#[ignore = "needs Python: run tests/run-ignored"]
 fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
     if !Toolchain::Python.ready() {
         return;

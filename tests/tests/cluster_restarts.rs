@@ -168,6 +168,7 @@ fn a_wiped_node_rejoins_and_is_filled() {
 /// A node with a full disk does not block the other nodes, loses nothing, and catches up by itself when space
 /// is freed.
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn full_disk_of_one_node_does_not_stop_the_others() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount(1024) else { return };

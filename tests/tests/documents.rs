@@ -152,6 +152,19 @@ fn documented_test_variables_match_the_code() {
     assert_eq!(shown, read, "the table of variables must list exactly those that the tests read");
 }
 
+/// `tests/run-ignored` selects tests by name, and readers go by the reason that `cargo test` prints.
+#[test]
+fn ignored_tests_say_how_they_are_run() {
+    let suites = paths::repository().join("tests/tests");
+    for (path, source) in sources().iter().filter(|(path, _)| path.starts_with(&suites)) {
+        for test in source.split("\n#[ignore").skip(1) {
+            let (reason, rest) = test.split_once("fn ").expect("a function follows");
+            let on_demand = rest.starts_with("on_demand_");
+            assert_ne!(reason.contains("run tests/run-ignored"), on_demand, "{}: {reason}", path.display());
+        }
+    }
+}
+
 #[test]
 fn generated_tables_match_the_code() {
     let mut configuration = Page::at("core/docs/configuration.md");

@@ -36,6 +36,7 @@ fn instance(cluster: &Cluster, number: usize) -> Process {
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn streams_count_each_record_once_while_all_are_killed() {
     if !Toolchain::Java.ready() {
         return;

@@ -13,6 +13,7 @@ use chronik_tests::topics::create_replicated;
 use chronik_tests::{lock, report};
 
 #[test]
+#[ignore = "needs Java and Python: run tests/run-ignored"]
 fn restart_with_topics_and_a_killed_leader() {
     let _machine = lock::alone();
     let mut cluster = Cluster::start_with("report-002", Options::default().fixed_leaders());

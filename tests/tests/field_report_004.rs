@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs Java and Python: run tests/run-ignored"]
 fn standard_clients_see_all_brokers_and_create_topics() {
     let _machine = lock::alone();
     let mut cluster = Cluster::start("report-004");

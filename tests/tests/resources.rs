@@ -76,6 +76,7 @@ fn stalled_consumer(address: &str, offset: i64) -> Connection {
 }
 
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn a_node_with_512_mib_serves_producers_10_000_connections_and_200_stalled_consumers() {
     let _machine = lock::alone();
     let limit = MemoryLimit::create(512 << 20);
@@ -178,6 +179,7 @@ fn hard_open_files_limit() -> u64 {
 }
 
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn preallocation_does_not_waste_disk_space() {
     let _machine = lock::alone();
     let Some(disk) = LoopDisk::mount(1_024) else { return };
@@ -195,6 +197,7 @@ fn preallocation_does_not_waste_disk_space() {
 
 /// Node 1 has the smallest disk and falls behind. Node 3 never runs out of space.
 #[test]
+#[ignore = "needs root: run tests/run-ignored"]
 fn deleting_part_of_the_records_frees_every_full_disk() {
     let _machine = lock::alone();
     let Some(disks) = [260, 420, 900].map(LoopDisk::mount).into_iter().collect::<Option<Vec<_>>>() else {

@@ -148,6 +148,7 @@ fn same_seed_gives_same_run() {
 /// second time during recovery.
 #[test]
 #[expect(clippy::print_stderr, reason = "prints the number of crash points")]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_crash_at_every_write() {
     let plan = |crash| RunPlan {
         operations: 40,
@@ -226,6 +227,7 @@ fn planted_bugs_are_found() {
 /// Transaction bugs, each detected through what `read_committed` consumers see.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_transactions_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
@@ -256,6 +258,7 @@ fn planted_bugs_of_transactions_are_found() {
 /// use.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_producer_state_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
@@ -275,6 +278,7 @@ fn planted_bugs_of_producer_state_are_found() {
 /// Bugs in direct writes of large batches.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_direct_writes_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
@@ -303,6 +307,7 @@ fn a_planted_bug_of_the_segment_pool_is_found() {
 /// Bugs that only affect clusters. Most are planted inside the broker's code.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_clusters_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
@@ -332,6 +337,7 @@ fn planted_bugs_of_clusters_are_found() {
 /// Bugs that keep a node from recovering from a full disk or from a restored backup.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_incidents_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
@@ -355,6 +361,7 @@ fn planted_bugs_of_incidents_are_found() {
 /// Bugs that lose or hide batches that were acknowledged early.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_write_caching_are_found() {
     use chronik_tests::sim::{Bug, Caching, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
@@ -385,6 +392,7 @@ fn planted_bugs_of_write_caching_are_found() {
 /// Bugs that let a client keep using revoked permissions.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_authorization_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
@@ -400,6 +408,7 @@ fn planted_bugs_of_authorization_are_found() {
 /// Bugs of consumer, share and streams groups.
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_groups_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chronik_tests::broker::server_binary;
 use chronik_tests::documents::Page;
 use chronik_tests::process::{Process, eventually};
-use chronik_tests::{lock, paths};
+use chronik_tests::{http, lock, paths};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const SERVER: &str = "target/release/chronik-server";
@@ -81,8 +81,8 @@ fn backups_are_taken_and_restored_as_the_page_shows() {
     let mut nodes = machine.cluster();
     machine.run(&format!("{SERVER} topic create kept --partitions 6; {produce}"));
     eventually("node 1 has all records", TIMEOUT, || {
-        let sum = "awk '/^chronik_partition_high_watermark.topic=.kept/ {sum += $2} END {print sum}'";
-        machine.run(&format!("curl -s 127.0.0.1:9644/metrics | {sum}")).trim() == "100"
+        let metrics = http::get("127.0.0.1:9644", "/metrics").map(|(_, text)| text).unwrap_or_default();
+        http::series(&metrics, "chronik_partition_high_watermark{topic=\"kept\"").iter().sum::<f64>() == 100.0
     });
     stop(&mut nodes);
     machine.run(&back_up.join("\n"));

@@ -219,6 +219,7 @@ fn leaders_may_move_under_load() {
 /// idempotent producer, reading back, producing and consuming at the same time, Metadata, and topic creation
 /// and deletion.
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn native_client_works_with_apache_kafka() {
     if !Toolchain::Java.ready() {
         return;

@@ -115,6 +115,7 @@ fn assert_all_drawn(run: &Run, dom: &str) {
 }
 
 #[test]
+#[ignore = "needs Chromium: run tests/run-ignored"]
 fn chromium_draws_every_chart_of_a_report() {
     if !Toolchain::Chromium.ready() {
         return;
@@ -151,6 +152,7 @@ fn chromium_draws_every_chart_of_a_report() {
 /// Checks that the page records script errors. Otherwise, the other test's check that there are no errors
 /// would prove nothing.
 #[test]
+#[ignore = "needs Chromium: run tests/run-ignored"]
 fn an_error_of_a_script_is_recorded_in_the_page() {
     if !Toolchain::Chromium.ready() {
         return;

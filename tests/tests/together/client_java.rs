@@ -11,22 +11,26 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn producer_and_consumer_round_trips() {
     scenario(Toolchain::Java, java, "roundtrip");
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn consumer_groups() {
     scenario(Toolchain::Java, java, "groups");
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn admin_client() {
     scenario(Toolchain::Java, java, "admin");
 }
 
 /// Runs a Kafka Streams word count, whose state is in a compacted topic.
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn streams() {
     scenario(Toolchain::Java, java, "streams");
 }
@@ -35,6 +39,7 @@ fn streams() {
 /// kafka-get-offsets, kafka-delete-records, kafka-log-dirs, both performance tests, the end-to-end latency
 /// tool, kafka-cluster and kafka-broker-api-versions.
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn console_tools() {
     scenario(Toolchain::Java, java, "tools");
 }
@@ -42,6 +47,7 @@ fn console_tools() {
 /// `kafka-dump-log` must read our files without errors: the segments of a topic and of `__consumer_offsets`,
 /// and their producer state snapshots.
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_reads_our_files() {
     if !Toolchain::Java.ready() {
         return;
@@ -75,6 +81,7 @@ fn kafka_dump_log_reads_our_files() {
 /// `kafka-dump-log` must read the segments after the first, and the producer state snapshots of rolled
 /// segments.
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     if !Toolchain::Java.ready() {
         return;

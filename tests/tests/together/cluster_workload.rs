@@ -35,7 +35,7 @@ fn single_node_history_has_no_anomalies_across_kills() {
 /// `cargo test -p chronik-tests --test together cluster_workload -- --ignored`
 #[test]
 #[ignore = "takes a minute, and Apache Kafka is not the system under test"]
-fn apache_kafka_history_has_no_anomalies_across_kills() {
+fn on_demand_apache_kafka_history_has_no_anomalies_across_kills() {
     let _machine = lock::beside_others();
     let mut kafka = ReferenceKafka::start_three(&[]);
     create_replicated(&mut Connection::open(&kafka.address()), "load", 3, &[]);

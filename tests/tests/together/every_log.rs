@@ -499,6 +499,7 @@ fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
 }
 
 #[test]
+#[ignore = "needs Java, Python, Go, Node and kcat: run tests/run-ignored"]
 fn every_client_reads_every_kind_of_log() {
     let clients: Vec<Client> = CLIENTS.into_iter().filter(|client| client.toolchain.ready()).collect();
     let _machine = lock::beside_others();

@@ -18,6 +18,7 @@ const TOPIC: &str = "raft-test";
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
+#[ignore = "needs Python: run tests/run-ignored"]
 fn metadata_names_the_leader_that_raft_elected() {
     let _machine = lock::beside_others();
     let mut cluster = Cluster::start_with("report-001", Options::default().fixed_leaders());

@@ -109,7 +109,7 @@ fn first_release_data_opens_intact_and_stays_usable() {
 
 #[test]
 #[ignore = "regenerates the fixture; needs the server of the first release"]
-fn writes_the_directory() {
+fn on_demand_writes_the_directory() {
     let broker = Broker::start_with("first-release", stored::options());
     fill(&mut broker.connect());
     // Wait until some of the data has reached the partition files.

@@ -110,6 +110,7 @@ fn cases() -> Vec<Case> {
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn assignors_match_kafkas_assignors() {
     if !Toolchain::Java.ready() {
         return;

@@ -20,11 +20,13 @@ const GROUPS: [&str; 2] = ["consumer", "share"];
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn consumers_of_both_protocols() {
     scenario(Toolchain::Java, java, "consumer-groups");
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_step() {
     if !Toolchain::Java.ready() {
         return;
@@ -52,11 +54,13 @@ fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_st
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn share_consumers() {
     scenario(Toolchain::Java, java, "share-groups");
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn streams() {
     if !Toolchain::Java.ready() {
         return;
@@ -67,6 +71,7 @@ fn streams() {
 }
 
 #[test]
+#[ignore = "needs Java, Python and Go: run tests/run-ignored"]
 fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
     if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
         return;

@@ -195,6 +195,7 @@ fn serve(
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_and_chronik_load_each_others_group_records() {
     if !Toolchain::Java.ready() {
         return;
@@ -232,6 +233,7 @@ fn kafka_and_chronik_load_each_others_group_records() {
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_prints_every_record() {
     use crate::client_java::{all_files, dump};
     if !Toolchain::Java.ready() {

@@ -60,6 +60,7 @@ fn send(connection: &mut Connection, beat: &mut ConsumerHeartbeat) -> i16 {
 }
 
 #[test]
+#[ignore = "needs Java, Python and Go: run tests/run-ignored"]
 fn real_clients_reach_the_heartbeat_fast_path_in_consumer_and_share_groups() {
     if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
         return;

@@ -87,7 +87,7 @@ fn stored_directory_with_directly_written_batches_opens_intact() {
 
 #[test]
 #[ignore = "regenerates the fixture"]
-fn writes_a_directory_with_placed_batches() {
+fn on_demand_writes_a_directory_with_placed_batches() {
     let broker = Broker::start_with("stored-places", stored::options());
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);

@@ -31,6 +31,7 @@ fn write_lines(path: &Path) {
 }
 
 #[test]
+#[ignore = "needs kcat: run tests/run-ignored"]
 fn a_million_lines_through_kcat() {
     if !Toolchain::Kcat.ready() {
         return;
@@ -60,6 +61,7 @@ fn a_million_lines_through_kcat() {
 }
 
 #[test]
+#[ignore = "needs Python: run tests/run-ignored"]
 fn a_million_lines_through_confluent_kafka() {
     if !Toolchain::Python.ready() {
         return;

@@ -41,6 +41,7 @@ fn start(from: &Broker, to: &Broker, directory: &Path) -> Process {
 }
 
 #[test]
+#[ignore = "needs Java and kcat: run tests/run-ignored"]
 fn a_copy_has_each_record_once() {
     if !Toolchain::Java.ready() || !Toolchain::Kcat.ready() {
         return;

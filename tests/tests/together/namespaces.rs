@@ -149,7 +149,7 @@ fn assert_even(when: &str, seconds: u64) {
 
 #[test]
 #[ignore = "measures CPU time; needs root and a release build"]
-fn twelve_shards_share_the_load_at_once_and_after_a_rolling_restart() {
+fn on_demand_twelve_shards_share_the_load_at_once_and_after_a_rolling_restart() {
     let _machine = lock::alone();
     let mut network = Network::start("--shards 4", 0);
     let _load = network.load(20_000, 120);
@@ -167,7 +167,7 @@ fn twelve_shards_share_the_load_at_once_and_after_a_rolling_restart() {
 
 #[test]
 #[ignore = "takes eleven minutes; needs root, vde2 and ethtool"]
-fn leaders_stay_for_ten_minutes_with_80_ms_between_the_nodes() {
+fn on_demand_leaders_stay_for_ten_minutes_with_80_ms_between_the_nodes() {
     let _machine = lock::alone();
     let network = Network::start("--shards 2 --election-timeout-ms 1500", 80);
     sleep(Duration::from_secs(15));

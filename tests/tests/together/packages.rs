@@ -75,6 +75,7 @@ fn the_main_job(programs: &Path, config: &Path) {
 }
 
 #[test]
+#[ignore = "needs dpkg: run tests/run-ignored"]
 fn packages_work_outside_the_checkout() {
     let _machine = lock::beside_others();
     let directory = paths::scratch("packages");
@@ -123,6 +124,7 @@ fn packages_work_outside_the_checkout() {
 }
 
 #[test]
+#[ignore = "needs dpkg: run tests/run-ignored"]
 fn a_wrong_option_of_the_package_builder_is_named() {
     for (words, expected) in [
         (&["--binary", "x"][..], "package: unknown option --binary (--help lists them)"),

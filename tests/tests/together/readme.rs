@@ -36,6 +36,8 @@ fn readme_is_short_and_begins_with_how_to_run_the_broker() {
     assert!(blocks.contains(&vec![test.to_owned()]), "the README must show how to run the tests");
     let gate = std::fs::read_to_string(paths::repository().join(".ci/run")).expect(".ci/run can be read");
     assert!(gate.contains(test), ".ci/run runs the README's test command");
+    assert!(blocks.contains(&vec!["tests/run-ignored".to_owned()]), "it shows how to run the ignored tests");
+    assert!(gate.contains("\ntests/run-ignored --yes\n"), ".ci/run runs the ignored tests");
     // The program that bench/compare starts is tested by tests/bench_compare.rs.
     let compare = std::fs::read_to_string(paths::repository().join("bench/compare"))
         .expect("bench/compare can be read");
@@ -43,6 +45,7 @@ fn readme_is_short_and_begins_with_how_to_run_the_broker() {
 }
 
 #[test]
+#[ignore = "needs kcat and curl: run tests/run-ignored"]
 fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     if !Toolchain::Kcat.ready() {
         return;

@@ -40,7 +40,7 @@ fn error_of_joining(cluster: &Cluster, node: i32) -> i16 {
 
 #[test]
 #[ignore = "needs the server of an older commit"]
-fn upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
+fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     let _machine = lock::beside_others();
     let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
     let newer = server_binary();

@@ -78,6 +78,7 @@ fn schema(field: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn schemas_outlive_registry_and_broker() {
     if !Toolchain::Registry.ready() {
         return;

@@ -20,6 +20,7 @@ const USER: (&str, &str) = ("mover", "secret-of-the-mover");
 const PREFIXES: [&str; 7] = ["java-", "confluent", "aio", "kp", "go", "sarama", "js"];
 
 #[test]
+#[ignore = "needs Java, Python, Go, Node and curl: run tests/run-ignored"]
 fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
     let _machine = lock::beside_others();
     let (mut cluster, certificate) = through_all("secured-clients", &Options::nodes(1).log("trace"), &WAYS);
@@ -27,6 +28,7 @@ fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
 }
 
 #[test]
+#[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_connects_to_three_nodes_through_every_listener() {
     let _machine = lock::alone();
     through_all("secured-clients-three", &Options::nodes(3), &WAYS[2..]);

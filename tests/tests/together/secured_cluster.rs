@@ -15,6 +15,7 @@ const DAY_S: f64 = 24.0 * 60.0 * 60.0;
 const USER: (&str, &str) = ("sender", "secret-of-the-sender");
 
 #[test]
+#[ignore = "needs Java, Go, Node and curl: run tests/run-ignored"]
 fn three_secured_nodes_restart_and_change_under_load() {
     let _machine = lock::alone();
     let mut cluster = Secured::start("secured-cluster", &Options::nodes(3));

@@ -13,6 +13,7 @@ const DURATION: Duration = Duration::from_secs(12);
 const USER: (&str, &str) = ("sender", "secret-of-the-sender");
 
 #[test]
+#[ignore = "needs Java, Go, Node and curl: run tests/run-ignored"]
 fn clients_reauthenticate_while_producing() {
     let _machine = lock::alone();
     let options = Options::nodes(1).kafka("connections.max.reauth.ms", LIFETIME);

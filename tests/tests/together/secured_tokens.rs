@@ -10,6 +10,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn tokens_authenticate_clients_and_are_never_logged() {
     if !Toolchain::Java.ready() {
         return;

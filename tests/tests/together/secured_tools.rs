@@ -7,6 +7,7 @@ use chronik_tests::secured::{Listener, Options, Secured, WAYS};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
     if !Toolchain::Java.ready() {
         return;

@@ -62,6 +62,7 @@ fn with_deleted_topic(options: broker::Options) -> Broker {
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn kafka_dump_log_shows_no_deleted_record_of_a_reused_file() {
     if !Toolchain::Java.ready() {
         return;

@@ -22,7 +22,7 @@ fn broker(data_dir: &Path) -> Broker {
 
 #[test]
 #[ignore = "regenerates the fixture; needed only for a new storage format"]
-fn store() {
+fn on_demand_writes_the_fixture() {
     let directory = paths::scratch("stored-groups");
     let broker = broker(&directory.path().join("chronik-data"));
     let mut connection = broker.connect();

@@ -61,7 +61,7 @@ fn opens_whole(commit: &str) {
 
 #[test]
 #[ignore = "regenerates the fixture"]
-fn writes_the_producers() {
+fn on_demand_writes_the_producers() {
     let options = stored::options().kafka("log.cleaner.backoff.ms", "100");
     let broker = Broker::start_with("stored-producers", options);
     let mut connection = broker.connect();

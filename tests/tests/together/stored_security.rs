@@ -24,7 +24,7 @@ fn done(broker: &Broker, line: &str) -> String {
 
 #[test]
 #[ignore = "regenerates the fixture; needed only for a new storage format"]
-fn store() {
+fn on_demand_writes_the_fixture() {
     let directory = paths::scratch("stored-security");
     let broker = broker("stored-security", &directory.path().join("chronik-data"));
     let password = directory.path().join("password");

@@ -76,7 +76,7 @@ fn stored_transactions_open_intact_and_can_be_completed() {
 
 #[test]
 #[ignore = "regenerates the fixture"]
-fn writes_the_transactions() {
+fn on_demand_writes_the_transactions() {
     let broker = Broker::start_with("stored-transactions", stored::options());
     let mut reader = broker.connect();
     create(&mut reader, "orders", 1, &[]);

@@ -21,6 +21,7 @@ pub(super) const MOVERS: [Mover; 7] = [
 ];
 
 #[test]
+#[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_runs_transactions_concurrently() {
     let _machine = lock::beside_others();
     let movers: Vec<&Mover> = MOVERS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();

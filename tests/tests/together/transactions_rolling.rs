@@ -58,6 +58,7 @@ fn set_transaction_version(cluster: &Cluster, level: i16, upgrade: i8) {
 }
 
 #[test]
+#[ignore = "needs Java and Python: run tests/run-ignored"]
 fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     let clients = [(Toolchain::Java, "java"), (Toolchain::Python, "confluent")];
     if !clients.iter().all(|(toolchain, _)| toolchain.ready()) {

@@ -81,7 +81,7 @@ fn stored_directory_with_a_separate_wal_opens_intact() {
 
 #[test]
 #[ignore = "regenerates the fixture"]
-fn writes_a_directory_with_its_log_elsewhere() {
+fn on_demand_writes_a_directory_with_its_log_elsewhere() {
     let directory = paths::scratch("stored-wal-dir");
     let data = directory.path().join("data");
     let apart = data.join("apart").display().to_string();

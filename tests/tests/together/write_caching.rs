@@ -98,6 +98,7 @@ fn one_node_keeps_its_cache_through_kills_and_removes_it_at_a_clean_stop() {
 }
 
 #[test]
+#[ignore = "needs Java: run tests/run-ignored"]
 fn documented_commands_enable_write_caching() {
     if !Toolchain::Java.ready() {
         return;
@@ -134,7 +135,7 @@ fn stored_directory_with_batches_only_in_its_write_cache_opens_intact() {
 
 #[test]
 #[ignore = "regenerates the fixture"]
-fn writes_a_directory_with_batches_only_in_its_write_cache() {
+fn on_demand_writes_a_directory_with_batches_only_in_its_write_cache() {
     for _ in 0..KILLS_MAX {
         let (broker, mut next) = (Broker::start_with("stored-cache", stored::options()), 0);
         create(&mut broker.connect(), TOPIC, 1, &ON);

@@ -13,7 +13,6 @@ use chronik_net::rt::executor::Runtime;
 use chronik_wal_format::types::NodeId;
 use thiserror::Error;
 
-pub use self::levels::log_filter;
 use super::cli::StartArgs;
 use super::layers::ConfigMap;
 use super::timing::RaftTiming;
@@ -29,6 +28,7 @@ pub mod security;
 mod settings;
 mod variables;
 
+pub use levels::log_filter;
 use security::SecurityConfig;
 use settings::Settings;
 
