@@ -126,7 +126,7 @@ fn version_of_executable(executable: &Path) -> Option<String> {
         Said { success: true, output, .. } => version_line(&output),
         // chronik-server has a `version` subcommand instead of the flag. Try the subcommand only on programs
         // that have subcommands, because other programs might treat the word `version` as a file name.
-        Said { errors, .. } if wants_a_command(&errors) => {
+        Said { errors, .. } if has_subcommands(&errors) => {
             let answer = said(executable, "version")?;
             version_line(&answer.output).filter(|_| answer.success)
         }
@@ -159,7 +159,7 @@ fn said(executable: &Path, argument: &str) -> Option<Said> {
 }
 
 /// Returns whether the error message about `--version` comes from a program that has subcommands.
-fn wants_a_command(errors: &str) -> bool {
+fn has_subcommands(errors: &str) -> bool {
     errors.contains("unexpected argument '--version'") && errors.contains("COMMAND")
 }
 
@@ -216,9 +216,9 @@ mod tests {
 
     #[test]
     fn tries_version_subcommand_only_on_programs_with_subcommands() {
-        assert!(wants_a_command("error: unexpected argument '--version' found\n\nUsage: x [COMMAND]\n"));
-        assert!(!wants_a_command("error: Unrecognized option: 'version'"));
-        assert!(!wants_a_command("error: unexpected argument '--version' found\n\nUsage: x [FILE]\n"));
+        assert!(has_subcommands("error: unexpected argument '--version' found\n\nUsage: x [COMMAND]\n"));
+        assert!(!has_subcommands("error: Unrecognized option: 'version'"));
+        assert!(!has_subcommands("error: unexpected argument '--version' found\n\nUsage: x [FILE]\n"));
     }
 
     #[test]

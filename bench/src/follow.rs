@@ -63,7 +63,7 @@ pub fn prepare(options: &Options, clock: Clock, starts: &[i64]) -> Result<Vec<Fo
 pub fn read_back(options: &Options, run: u64, starts: &[i64]) -> Result<Option<Checker>> {
     let until = Until::Offsets(Arc::new(next_offsets(options, starts.len() as i32)?));
     let mut checker = Checker::new(Some(run));
-    let client = if options.asks_natively() { Client::Native } else { Client::Librdkafka };
+    let client = if options.uses_native_admin() { Client::Native } else { Client::Librdkafka };
     let alone = Options { client, consumers: Some(1), ..options.clone() };
     for follower in prepare(&alone, Clock::start(), starts)? {
         let check = |record: Option<&Received<'_>>| {

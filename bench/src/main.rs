@@ -88,7 +88,7 @@ use crate::outputs::Outputs;
 const EXIT_UNCLEAN: u8 = 2;
 
 fn main() -> ExitCode {
-    chronik_net::rt::panics::end_the_process();
+    chronik_net::rt::panics::abort_on_panic();
     let matches = Options::command().get_matches();
     let options = Options::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match bench(options, &matches) {

@@ -26,13 +26,13 @@ use crate::{consume, follow, metadata, native, produce, round_trip, topic, topic
 
 /// Time limit for the second phase of a two-phase mode. That phase ignores `--duration` and runs until its
 /// work is done.
-const SECOND_HALF_MAX: Duration = Duration::from_secs(3_600);
+const SECOND_PHASE_MAX: Duration = Duration::from_secs(3_600);
 
 /// Seconds between the requests of each connection in connections mode, if no rate is given.
-const SECONDS_A_REQUEST: u64 = 10;
+const SECONDS_PER_REQUEST: u64 = 10;
 
 /// Number of file descriptors that are reserved in addition to one per connection.
-const FILES_BESIDE: u64 = 200;
+const RESERVED_FILES: u64 = 200;
 
 /// Executes one run, from creating its topic to deleting it.
 pub fn carry_out(options: &Options, live: Option<&Live>) -> Result<Report> {
@@ -163,9 +163,9 @@ fn asked(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Repo
 /// Runs connections mode: each task holds one connection and periodically requests the topic's metadata.
 fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let rate =
-        options.rate_limit.unwrap_or_else(|| (u64::from(options.concurrency) / SECONDS_A_REQUEST).max(1));
+        options.rate_limit.unwrap_or_else(|| (u64::from(options.concurrency) / SECONDS_PER_REQUEST).max(1));
     let paced = Options { rate_limit: Some(rate), client: Client::Native, ..options.clone() };
-    allow_open_files(u64::from(options.concurrency) + FILES_BESIDE)?;
+    allow_open_files(u64::from(options.concurrency) + RESERVED_FILES)?;
     let started = Started::new(&paced, live);
     let (threads, connecting) = native::metadata::start(&paced, &started.run)?;
     let measurement = started.wait(threads.len())?;
@@ -177,7 +177,7 @@ fn connections(options: &Options, partitions: i32, live: Option<&Live>) -> Resul
 /// Runs handshakes mode: each task opens connections one after another.
 fn handshakes(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Report> {
     let ours = Options { client: Client::Native, ..options.clone() };
-    allow_open_files(u64::from(options.concurrency) + FILES_BESIDE)?;
+    allow_open_files(u64::from(options.concurrency) + RESERVED_FILES)?;
     let started = Started::new(&ours, live);
     let threads = native::handshakes::start(&ours, &started.run)?;
     let measurement = started.wait(threads.len())?;
@@ -236,7 +236,7 @@ fn backlog(options: &Options, partitions: i32, live: Option<&Live>) -> Result<Re
     let fill = filled.wait(threads.len())?;
     let Outcomes { acknowledged, mut errors, .. } = outcomes(threads);
 
-    let reading = Options { duration: SECOND_HALF_MAX, message_count: None, ..filling.clone() };
+    let reading = Options { duration: SECOND_PHASE_MAX, message_count: None, ..filling.clone() };
     let writing = Options { rate_limit: options.rate_limit, ..reading.clone() };
     let started = Started::new(&reading, live);
     let run = Arc::clone(&started.run);
@@ -273,17 +273,17 @@ fn many_topics(options: &Options, live: Option<&Live>) -> Result<Report> {
     let run = Arc::clone(&started.run);
     let threads = topics::start(options, &run, Step::Create, topics::names(options, &run))?;
     let creation = started.wait(threads.len())?;
-    let (made, mut errors) = done_to(threads);
+    let (made, mut errors) = merge_topic_outcomes(threads);
     let deletion = match options.keep_topics {
         true => None,
         false => {
-            let unbounded = Options { duration: SECOND_HALF_MAX, ..no_warm_up.clone() };
+            let unbounded = Options { duration: SECOND_PHASE_MAX, ..no_warm_up.clone() };
             let mut started = Started::new(&unbounded, live);
             started.reporter = started.reporter.until_done();
             let run = Arc::clone(&started.run);
             let threads = topics::start(options, &run, Step::Delete, made)?;
             let deletion = started.wait(threads.len())?;
-            errors.extend(done_to(threads).1);
+            errors.extend(merge_topic_outcomes(threads).1);
             Some(deletion)
         }
     };
@@ -314,7 +314,7 @@ fn outcomes(threads: Vec<JoinHandle<Outcome>>) -> Outcomes {
     Outcomes { acknowledged, checkers, errors: errors.into_iter().collect() }
 }
 
-fn done_to(threads: Vec<JoinHandle<topics::Outcome>>) -> (Vec<String>, Vec<String>) {
+fn merge_topic_outcomes(threads: Vec<JoinHandle<topics::Outcome>>) -> (Vec<String>, Vec<String>) {
     let mut all = topics::Outcome::default();
     for outcome in threads.into_iter().map(joined) {
         all.topics.extend(outcome.topics);

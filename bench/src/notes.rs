@@ -78,9 +78,9 @@ fn instead(options: &Options, rate: u64) -> String {
 fn linger_ceiling(options: &Options) -> Option<u64> {
     let sends = matches!(options.mode, Mode::Produce | Mode::EndToEnd | Mode::RoundTrip);
     let tasks = u64::from(options.concurrency);
-    let tasks_a_client = tasks.div_ceil(u64::from(options.clients));
+    let tasks_per_client = tasks.div_ceil(u64::from(options.clients));
     let fills_batches =
-        tasks_a_client.saturating_mul(options.message_size as u64) >= options.batch_size.into();
+        tasks_per_client.saturating_mul(options.message_size as u64) >= options.batch_size.into();
     (sends && options.linger_ms > 0 && !fills_batches).then(|| tasks * 1_000 / u64::from(options.linger_ms))
 }
 

@@ -150,13 +150,13 @@ pub fn pace(outbox: &mut Outbox, schedule: &mut Schedule, window: Window, permit
             permits.give_back();
             break;
         }
-        refused += u64::from(send_patiently(outbox, &run, intended_ns, permits));
+        refused += u64::from(send_blocking(outbox, &run, intended_ns, permits));
     }
     refused
 }
 
 /// Sends one message, waiting while the client's queue is full. Returns true if the message was rejected.
-fn send_patiently(outbox: &mut Outbox, run: &Run, intended_ns: u64, permits: &Permits) -> bool {
+fn send_blocking(outbox: &mut Outbox, run: &Run, intended_ns: u64, permits: &Permits) -> bool {
     loop {
         match outbox.send(intended_ns) {
             Sent::Queued => return false,

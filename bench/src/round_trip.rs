@@ -79,7 +79,7 @@ pub fn start(options: &Options, run: &Arc<Run>, partitions: i32) -> Result<Vec<J
 }
 
 /// Returns the error to report when a client does not consume its own messages in time.
-pub fn not_back_within(timeout: Duration) -> anyhow::Error {
+pub fn round_trip_timeout(timeout: Duration) -> anyhow::Error {
     anyhow!("some messages were sent but were not consumed within {timeout:?}")
 }
 
@@ -147,7 +147,7 @@ impl Client {
                 break Ok(());
             }
             if Instant::now() > deadline {
-                break Err(not_back_within(timeout));
+                break Err(round_trip_timeout(timeout));
             }
         };
         if result.is_err() {

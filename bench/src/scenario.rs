@@ -28,7 +28,7 @@ use toml::{Table, Value};
 use crate::cli::{Mode, Options};
 
 /// Ids of the flags that apply to the whole scenario.
-const OF_THE_WHOLE: [&str; 7] =
+const SCENARIO_WIDE_FLAGS: [&str; 7] =
     ["scenario", "json_output", "csv_output", "report", "compare", "prometheus_port", "mode"];
 
 /// One run of the file.
@@ -110,9 +110,9 @@ fn flag(key: &str, value: &Value) -> Result<Option<OsString>> {
     let command = Options::command();
     let known = command.get_arguments().find(|argument| argument.get_long() == Some(key));
     let Some(argument) = known else { bail!("unknown flag `{key}`: keys are the long names of the flags") };
-    let of_the_whole = OF_THE_WHOLE.contains(&argument.get_id().as_str());
+    let is_scenario_wide = SCENARIO_WIDE_FLAGS.contains(&argument.get_id().as_str());
     ensure!(
-        !of_the_whole || key == "mode",
+        !is_scenario_wide || key == "mode",
         "`{key}` cannot be set in a scenario file: pass it on the command line"
     );
     let text = match value {
@@ -151,7 +151,7 @@ fn given(command_line: &ArgMatches) -> Vec<OsString> {
         let Some(long) = argument.get_long() else { continue };
         let is_known = command_line.try_contains_id(id).unwrap_or(false);
         if !is_known
-            || OF_THE_WHOLE.contains(&id)
+            || SCENARIO_WIDE_FLAGS.contains(&id)
             || command_line.value_source(id) != Some(ValueSource::CommandLine)
         {
             continue;

@@ -29,7 +29,7 @@ enum Administrator {
 
 impl Administrator {
     fn connect(options: &Options) -> Result<Self> {
-        Ok(match options.asks_natively() {
+        Ok(match options.uses_native_admin() {
             true => Self::Native(Box::new(Admin::connect_any(options, Clock::start())?)),
             false => Self::Librdkafka(client::consumer(options)?),
         })
@@ -108,7 +108,7 @@ pub fn prepare(options: &Options) -> Result<i32> {
 
 /// Deletes the topic.
 pub fn delete(options: &Options) -> Result<()> {
-    match options.asks_natively() {
+    match options.uses_native_admin() {
         true => Admin::connect_any(options, Clock::start())?.delete(&options.topic),
         false => client::delete_topic(options),
     }
@@ -129,7 +129,7 @@ enum Asked {
 impl Watermarks {
     /// Creates a client for the run's topic, which has `partitions` partitions.
     pub fn of(options: &Options, partitions: i32) -> Result<Self> {
-        let asked = match options.asks_natively() {
+        let asked = match options.uses_native_admin() {
             true => Asked::Native(Box::new(Mutex::new(Offsets::connect(options, partitions)?))),
             false => Asked::Librdkafka(client::consumer(options)?),
         };

@@ -50,7 +50,7 @@ struct Client {
 #[derive(Default)]
 struct Delivered {
     progress: Mutex<Progress>,
-    are_there: Condvar,
+    all_delivered: Condvar,
 }
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ impl Delivered {
         progress.count += 1;
         progress.failures.extend(failure);
         if progress.count == progress.awaited {
-            self.are_there.notify_one();
+            self.all_delivered.notify_one();
         }
     }
 
@@ -76,7 +76,7 @@ impl Delivered {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         progress.awaited = awaited;
         let are_missing = |progress: &mut Progress| progress.count < awaited;
-        let woken = self.are_there.wait_timeout_while(progress, timeout, are_missing);
+        let woken = self.all_delivered.wait_timeout_while(progress, timeout, are_missing);
         let (mut progress, _) = woken.unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut progress.failures)
     }

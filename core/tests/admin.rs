@@ -303,7 +303,7 @@ fn samples(metrics: &str) -> BTreeMap<String, f64> {
 
 /// Waits until all partitions have leaders, then returns a scrape and its samples. The wait is needed because
 /// the offsets topic has only just been created.
-fn scrape_at_rest(node: &Node) -> (String, BTreeMap<String, f64>) {
+fn scrape_when_stable(node: &Node) -> (String, BTreeMap<String, f64>) {
     let begun = Instant::now();
     loop {
         let (status, metrics) = node.get("/metrics");
@@ -333,7 +333,7 @@ fn real_traffic_updates_every_documented_series() {
     assert_ne!(client.produce("no such topic", 1), 0);
     assert_ne!(client.fetch("no such topic").0, 0);
 
-    let (metrics, samples) = scrape_at_rest(&node);
+    let (metrics, samples) = scrape_when_stable(&node);
     let value = |series: &str| *samples.get(series).unwrap_or_else(|| panic!("no {series} in:\n{metrics}"));
     let exact = [
         ("chronik_records_in_total", 100.0),

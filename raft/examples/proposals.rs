@@ -12,7 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use chronik_raft::driver::{Driver, DriverConfig, DriverOutput, NewGroup, Proposal};
 use chronik_wal::entry::{EntryKind, GroupState, LogEntry, LogSink};
-use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, TurnNumber};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, WalWriteNumber};
 
 /// Payload of a batch: a 256-byte record with its header.
 const BATCH_BYTES: usize = 61 + 270;
@@ -35,8 +35,8 @@ impl LogSink for CountingSink {
         self.states += 1;
     }
     fn put_removed(&mut self, _group: RaftGroupId) {}
-    fn filling_turn(&self) -> TurnNumber {
-        TurnNumber(self.turn + 1)
+    fn filling_turn(&self) -> WalWriteNumber {
+        WalWriteNumber(self.turn + 1)
     }
 }
 
@@ -69,7 +69,7 @@ fn turn(driver: &mut Driver, sink: &mut CountingSink, out: &mut DriverOutput) ->
             }
         }
         sink.turn += 1;
-        driver.on_durable(TurnNumber(sink.turn));
+        driver.on_durable(WalWriteNumber(sink.turn));
     }
     committed
 }

@@ -79,7 +79,7 @@ pub(crate) fn kind_of(entry: &Entry) -> Option<EntryKind> {
 pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
     let kind = kind_of(&entry).expect("entries are checked before raft sees them");
     let (base_offset, data) = match kind {
-        EntryKind::Batch if reaches_back(&entry.data, next_offset) => {
+        EntryKind::Batch if is_overlapping_empty_batch(&entry.data, next_offset) => {
             (next_offset, removed::beginning_at(&entry.data, next_offset))
         }
         EntryKind::Batch => (batch_base_offset(&entry.data), entry.data),
@@ -90,7 +90,7 @@ pub(crate) fn from_raft(entry: Entry, next_offset: KafkaOffset) -> LogEntry {
 
 /// Returns whether this batch has no records, starts before `next_offset`, and has an offset range that
 /// includes `next_offset`. A leader sends such empty batches in place of batches that compaction has removed.
-pub(crate) fn reaches_back(batch: &[u8], next_offset: KafkaOffset) -> bool {
+pub(crate) fn is_overlapping_empty_batch(batch: &[u8], next_offset: KafkaOffset) -> bool {
     let (base, last_delta) = (batch_base_offset(batch), i64::from(batch_last_delta(batch)));
     base < next_offset && next_offset <= base.plus(last_delta) && batch[57..BATCH_HEADER_BYTES] == [0; 4]
 }
@@ -196,14 +196,16 @@ mod tests {
         let data = removed::in_place_of(base, next, Term(2).leader_epoch());
         let entry =
             LogEntry { index: RaftIndex(3), term: Term(2), kind: EntryKind::Batch, base_offset: base, data };
-        assert!(!reaches_back(&entry.data, base) && !reaches_back(&entry.data, next));
+        assert!(
+            !is_overlapping_empty_batch(&entry.data, base) && !is_overlapping_empty_batch(&entry.data, next)
+        );
         for has in [KafkaOffset(4), KafkaOffset(5), KafkaOffset(8)] {
             let taken = from_raft(to_raft(&entry), has);
             assert_eq!((taken.base_offset, taken.next_offset()), (has, next));
             chronik_wal::batch::check_crc(&taken.data).unwrap();
         }
         assert!(
-            !reaches_back(&batch_bytes(4, 5, 2, 10), KafkaOffset(6)),
+            !is_overlapping_empty_batch(&batch_bytes(4, 5, 2, 10), KafkaOffset(6)),
             "a batch with records must not overlap the log"
         );
     }

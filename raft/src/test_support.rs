@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chronik_wal::entry::{FlushPoint, GroupState, LogEntry, LogSink, LogStart};
-use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 
 use crate::driver::GroupInit;
 
@@ -48,22 +48,22 @@ pub(crate) struct TestSink {
 impl TestSink {
     /// Starts a WAL write with the buffered records, unless a write is in flight. Returns its number, or
     /// `None` if no write was started.
-    pub(crate) fn submit(&mut self) -> Option<TurnNumber> {
+    pub(crate) fn submit(&mut self) -> Option<WalWriteNumber> {
         if self.in_flight.is_some() || self.filling.is_empty() {
             return None;
         }
         self.turns_submitted += 1;
         self.in_flight = Some((self.turns_submitted, std::mem::take(&mut self.filling)));
-        Some(TurnNumber(self.turns_submitted))
+        Some(WalWriteNumber(self.turns_submitted))
     }
 
     /// Makes the write in flight durable.
-    pub(crate) fn complete(&mut self) -> Option<TurnNumber> {
+    pub(crate) fn complete(&mut self) -> Option<WalWriteNumber> {
         let (turn, records) = self.in_flight.take()?;
         for record in records {
             self.replay(record);
         }
-        Some(TurnNumber(turn))
+        Some(WalWriteNumber(turn))
     }
 
     pub(crate) fn is_writing(&self) -> bool {
@@ -148,8 +148,8 @@ impl LogSink for TestSink {
         self.filling.push(Record::Removed(group));
     }
 
-    fn filling_turn(&self) -> TurnNumber {
-        TurnNumber(self.turns_submitted + 1)
+    fn filling_turn(&self) -> WalWriteNumber {
+        WalWriteNumber(self.turns_submitted + 1)
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use chronik_net::codec::Uuid;
 use chronik_net::codec::modern::{
-    Acknowledged, Acknowledgement, ConsumerHeartbeat, Delivery, DescribeGroups, HeartbeatAnswer,
-    ModernRequest, ModernResponse, Partitions, ShareFetch, ShareFetchAnswer, ShareHeartbeat, ShareTopic,
+    Acknowledged, Acknowledgement, ConsumerHeartbeat, Delivery, DescribeGroups, GroupHeartbeatResponse,
+    ModernRequest, ModernResponse, Partitions, ShareFetch, ShareFetchResponse, ShareHeartbeat, ShareTopic,
 };
 
 use crate::process::eventually;
@@ -57,7 +57,7 @@ pub fn joining(group: &str, member: &str, topic: &str) -> ConsumerHeartbeat {
 /// Returns the heartbeat that the consumer sends after it receives `answer`. The heartbeat acknowledges any
 /// new assignment immediately and carries only the fields that changed.
 #[must_use]
-pub fn following(last: &ConsumerHeartbeat, answer: &HeartbeatAnswer) -> ConsumerHeartbeat {
+pub fn following(last: &ConsumerHeartbeat, answer: &GroupHeartbeatResponse) -> ConsumerHeartbeat {
     let owned = answer.assignment.as_ref().map(|assignment| assignment.topics.clone());
     ConsumerHeartbeat {
         member_epoch: answer.member_epoch,
@@ -81,11 +81,11 @@ pub fn topic_id(connection: &mut Connection, topic: &str) -> Uuid {
 
 /// Joins a share group, waits until `partitions` partitions are assigned, and leaves. Afterwards the group
 /// has share state for those partitions. One of the nodes in `addresses` must be the group's coordinator.
-pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions: usize) {
+pub fn init_share_group(addresses: &[String], group: &str, topic: &str, partitions: usize) {
     let mut nodes: Vec<Connection> = addresses.iter().map(|address| Connection::open(address)).collect();
     find_coordinator(&mut nodes[0], 0, group);
     let id = topic_id(&mut nodes[0], topic);
-    let mut beat = |member_epoch, is_well: &dyn Fn(HeartbeatAnswer) -> bool| {
+    let mut beat = |member_epoch, is_well: &dyn Fn(GroupHeartbeatResponse) -> bool| {
         let request = ShareHeartbeat {
             group_id: group.into(),
             member_id: "first".into(),
@@ -105,13 +105,13 @@ pub fn begin_sharing(addresses: &[String], group: &str, topic: &str, partitions:
 
 /// A share session with one partition.
 #[derive(Debug)]
-pub struct Sharer {
+pub struct ShareTestMember {
     connection: Connection,
     /// The template for the next request.
     pub request: ShareFetch,
 }
 
-impl Sharer {
+impl ShareTestMember {
     /// Creates a session for partition 0 of `topic`, in a share group named after the topic.
     #[must_use]
     pub fn new(address: &str, topic: &str, member: &str) -> Self {
@@ -147,7 +147,7 @@ impl Sharer {
         if max_records == 0 {
             request = ShareFetch { is_renewal: true, max_wait_ms: 0, min_bytes: 0, max_bytes: 0, ..request };
         }
-        let ModernResponse::ShareFetch(ShareFetchAnswer { fault, mut topics, .. }) =
+        let ModernResponse::ShareFetch(ShareFetchResponse { fault, mut topics, .. }) =
             self.connection.ask_modern(&ModernRequest::ShareFetch(request))
         else {
             unreachable!("the response is decoded as a ShareFetch")

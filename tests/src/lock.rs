@@ -28,7 +28,7 @@ pub fn alone() -> Guard {
 /// Takes the machine-wide lock in shared mode. Use it in a test whose programs are mostly idle. Such tests
 /// run concurrently with each other, but not with a test that holds [`alone`].
 #[must_use]
-pub fn beside_others() -> Guard {
+pub fn machine_shared() -> Guard {
     hold("machine", File::lock_shared)
 }
 

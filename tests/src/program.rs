@@ -113,7 +113,7 @@ pub fn scenario(toolchain: Toolchain, command: impl FnOnce() -> Command, scenari
     if !toolchain.ready() {
         return;
     }
-    let _machine = crate::lock::beside_others();
+    let _machine = crate::lock::machine_shared();
     let subject = crate::subject::Subject::start(scenario);
     run(scenario, command().arg(scenario).arg(subject.address()));
 }

@@ -37,7 +37,7 @@ const DELAYED_CHUNKS_MAX: usize = 256;
 
 /// The fault applied to traffic from one node to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Treatment {
+pub struct NetworkFault {
     /// Whether all traffic is blocked.
     pub cut: bool,
     /// The delay added to all traffic.
@@ -47,24 +47,24 @@ pub struct Treatment {
 /// The network faults between all nodes, keyed by direction: (from, to).
 #[derive(Debug, Default)]
 pub struct Cuts {
-    table: Mutex<BTreeMap<(i32, i32), Treatment>>,
+    table: Mutex<BTreeMap<(i32, i32), NetworkFault>>,
 }
 
 impl Cuts {
     /// Returns the fault applied to frames from one node to another.
     #[must_use]
-    pub fn treatment(&self, from: i32, to: i32) -> Treatment {
+    pub fn treatment(&self, from: i32, to: i32) -> NetworkFault {
         let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    fn set(&self, from: i32, to: i32, treatment: Treatment) {
+    fn set(&self, from: i32, to: i32, treatment: NetworkFault) {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).insert((from, to), treatment);
     }
 
     /// Blocks frames from `from` to `to`. The opposite direction is unaffected.
     pub fn cut_one_way(&self, from: i32, to: i32) {
-        self.set(from, to, Treatment { cut: true, ..Treatment::default() });
+        self.set(from, to, NetworkFault { cut: true, ..NetworkFault::default() });
     }
 
     /// Blocks frames between two nodes in both directions.
@@ -80,8 +80,8 @@ impl Cuts {
 
     /// Delays frames between two nodes in both directions.
     pub fn delay_between(&self, one: i32, other: i32, delay: Duration) {
-        self.set(one, other, Treatment { cut: false, delay });
-        self.set(other, one, Treatment { cut: false, delay });
+        self.set(one, other, NetworkFault { cut: false, delay });
+        self.set(other, one, NetworkFault { cut: false, delay });
     }
 
     /// Removes all cuts and delays.

@@ -274,10 +274,10 @@ impl Connection {
         max_wait_ms: i32,
     ) -> Result<FetchPartitionResponse> {
         let header = self.fetch_send(topic, partition, offset, max_wait_ms)?;
-        self.fetch_answer(&header)
+        self.fetch_response(&header)
     }
 
-    /// Sends the request of `fetch` without waiting. [`Self::fetch_answer`] reads its response.
+    /// Sends the request of `fetch` without waiting. [`Self::fetch_response`] reads its response.
     pub fn fetch_send(
         &mut self,
         topic: &str,
@@ -308,7 +308,7 @@ impl Connection {
     }
 
     /// Reads the response to a request sent with [`Self::fetch_send`].
-    pub fn fetch_answer(&mut self, header: &RequestHeader) -> Result<FetchPartitionResponse> {
+    pub fn fetch_response(&mut self, header: &RequestHeader) -> Result<FetchPartitionResponse> {
         let mut reader = self.answer(header)?;
         let mut response = FetchResponse::decode(&mut reader, FETCH_VERSION)?;
         ensure!(response.error == ErrorCode::None, "the fetch failed: {:?}", response.error);

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use crate::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 
 /// The kind of a Raft log entry. The numeric values are stored in WAL frames and in the `.raft` file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -170,5 +170,5 @@ pub trait LogSink {
         self.put_state(group, state);
     }
     /// Returns the number of the WAL write that is being filled.
-    fn filling_turn(&self) -> TurnNumber;
+    fn filling_turn(&self) -> WalWriteNumber;
 }

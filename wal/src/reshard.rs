@@ -72,7 +72,7 @@ pub fn reshard(
 
 /// The valid remainder of a corrupt Raft group. Replaces the group that recovery found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mended {
+pub struct RepairedGroup {
     /// The group's state.
     pub state: GroupState,
     /// The point up to which the group's partition files are valid. They must be synced up to this point.
@@ -92,7 +92,7 @@ pub fn mend(
     data_directory: &Path,
     identity: Identity,
     template: &WalConfig,
-    mended: &BTreeMap<RaftGroupId, Mended>,
+    mended: &BTreeMap<RaftGroupId, RepairedGroup>,
 ) -> Result<Identity, ReshardError> {
     let identity = finish_switch(disk, data_directory, identity)?;
     let shards = identity.shards;
@@ -105,7 +105,7 @@ fn rewrite(
     identity: Identity,
     shards: u16,
     template: &WalConfig,
-    mended: Option<&BTreeMap<RaftGroupId, Mended>>,
+    mended: Option<&BTreeMap<RaftGroupId, RepairedGroup>>,
 ) -> Result<Identity, ReshardError> {
     let template = &WalConfig { partitions: data_directory.join(PARTITIONS), ..template.clone() };
     let root = identity.wal_root(data_directory).to_owned();
@@ -170,7 +170,7 @@ fn write_all(
     identity: &Identity,
     shards: u16,
     template: &WalConfig,
-    mended: Option<&BTreeMap<RaftGroupId, Mended>>,
+    mended: Option<&BTreeMap<RaftGroupId, RepairedGroup>>,
 ) -> Result<(), ReshardError> {
     let mut writers = Vec::new();
     for shard in 0..shards {
@@ -207,7 +207,7 @@ fn write_all(
     Ok(())
 }
 
-impl Mended {
+impl RepairedGroup {
     fn as_recovered(&self) -> RecoveredGroup {
         RecoveredGroup {
             state: Some(self.state.clone()),
@@ -252,6 +252,10 @@ fn finish(disk: &dyn Disk, wal: &mut ShardWal, points: &[(RaftGroupId, FlushPoin
     wal.close();
     wal.write_pending(disk)
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::RepairedGroup as Mended;
 
 #[cfg(test)]
 mod tests {

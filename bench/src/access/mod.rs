@@ -73,7 +73,7 @@ impl Access {
     }
 
     /// Returns a copy with its own TLS session cache.
-    pub fn of_its_own(&self) -> Self {
+    pub fn with_own_session_cache(&self) -> Self {
         let mut access = self.clone();
         access.set_resumption(Resumption::in_memory_sessions(SESSIONS_KEPT));
         access

@@ -395,7 +395,7 @@ impl Options {
 
     /// Returns whether the native client also creates, describes and deletes the topic, which is the case on
     /// a secured cluster. Otherwise librdkafka sends these requests.
-    pub fn asks_natively(&self) -> bool {
+    pub fn uses_native_admin(&self) -> bool {
         self.access.is_secured()
     }
 }

@@ -10,7 +10,7 @@ use chronik_net::codec::{
 };
 
 use super::channel::{Channel, Finished};
-use super::cluster::{answer_timeout_ns, bootstrap_addresses, decode_metadata, metadata_request};
+use super::cluster::{bootstrap_addresses, decode_metadata, metadata_request, response_timeout_ns};
 use super::poller::Poller;
 use super::{METADATA_VERSION, SLEEP_NS_MAX};
 use crate::cli::Options;
@@ -46,7 +46,7 @@ impl Admin {
         ensure!(!addresses.is_empty(), "--bootstrap-servers is empty");
         let address = &addresses[index % addresses.len()];
         let mut admin = Self {
-            channel: Channel::new(0, address, &options.access, answer_timeout_ns(options))?,
+            channel: Channel::new(0, address, &options.access, response_timeout_ns(options))?,
             poller: Poller::new().context("cannot create an epoll instance")?,
             clock,
             timeout_ms: options.request_timeout_ms as i32,

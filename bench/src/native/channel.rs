@@ -38,7 +38,7 @@ pub struct Channel<T> {
     reconnect_at_ns: u64,
     in_flight: VecDeque<InFlight<T>>,
     next_correlation_id: i32,
-    answer_timeout_ns: u64,
+    response_timeout_ns: u64,
     /// Whether the poller has reported an event that is not handled yet.
     woken: bool,
 }
@@ -47,7 +47,7 @@ struct InFlight<T> {
     header: RequestHeader,
     kept: T,
     due: Due,
-    answer_by_ns: u64,
+    response_deadline_ns: u64,
 }
 
 /// The condition that completes a request.
@@ -69,8 +69,8 @@ pub struct Finished<T> {
 
 impl<T> Channel<T> {
     /// Creates an unconnected channel to the broker at `address` (host:port), with a response timeout of
-    /// `answer_timeout_ns`.
-    pub fn new(token: u64, address: &str, access: &Access, answer_timeout_ns: u64) -> io::Result<Self> {
+    /// `response_timeout_ns`.
+    pub fn new(token: u64, address: &str, access: &Access, response_timeout_ns: u64) -> io::Result<Self> {
         Ok(Self {
             token,
             address: address.to_owned(),
@@ -84,7 +84,7 @@ impl<T> Channel<T> {
             reconnect_at_ns: 0,
             in_flight: VecDeque::new(),
             next_correlation_id: 0,
-            answer_timeout_ns,
+            response_timeout_ns,
             woken: false,
         })
     }
@@ -152,8 +152,8 @@ impl<T> Channel<T> {
         let kept = kept(&frame);
         let written_at = connection.queued_bytes() + frame.length() as u64;
         let due = if is_answered { Due::Answer } else { Due::Written(written_at) };
-        let answer_by_ns = now_ns + self.answer_timeout_ns;
-        self.in_flight.push_back(InFlight { header, kept, due, answer_by_ns });
+        let response_deadline_ns = now_ns + self.response_timeout_ns;
+        self.in_flight.push_back(InFlight { header, kept, due, response_deadline_ns });
         connection.send(frame)
     }
 
@@ -199,7 +199,7 @@ impl<T> Channel<T> {
         }
         match self.in_flight.front() {
             _ if !self.is_up() => now_ns >= self.connect_by_ns,
-            Some(oldest) => now_ns >= oldest.answer_by_ns,
+            Some(oldest) => now_ns >= oldest.response_deadline_ns,
             None => false,
         }
     }

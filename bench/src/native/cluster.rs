@@ -31,11 +31,11 @@ const RETRY_NS: u64 = 100 * NANOS_PER_MILLISECOND;
 /// Timeout of a Metadata request, after which another broker is tried.
 const METADATA_TIMEOUT_NS: u64 = 5_000 * NANOS_PER_MILLISECOND;
 /// Time added to the request timeout on the client side, so that the broker's timeout expires first.
-const ANSWER_GRACE_NS: u64 = 1_000 * NANOS_PER_MILLISECOND;
+const RESPONSE_GRACE_NS: u64 = 1_000 * NANOS_PER_MILLISECOND;
 /// Poller token of the metadata connection. The token of a channel is its index.
 const METADATA_TOKEN: u64 = u64::MAX;
 /// Poller token for the sockets of another `Cluster`. That `Cluster` handles their events itself.
-const BESIDE_TOKEN: u64 = u64::MAX - 1;
+const OTHER_CLUSTER_TOKEN: u64 = u64::MAX - 1;
 
 /// One thread's view of the brokers. `T` is the caller's context for each request.
 pub struct Cluster<T> {
@@ -43,7 +43,7 @@ pub struct Cluster<T> {
     topic: String,
     bootstrap: Vec<String>,
     access: Access,
-    answer_timeout_ns: u64,
+    response_timeout_ns: u64,
     /// The lane of each partition, or `None` for partitions that this thread does not use.
     lanes: Vec<Option<usize>>,
     channels: Vec<Channel<T>>,
@@ -86,7 +86,7 @@ impl<T> Cluster<T> {
             topic: options.topic.clone(),
             bootstrap: bootstrap_addresses(options),
             access: options.access.clone(),
-            answer_timeout_ns: answer_timeout_ns(options),
+            response_timeout_ns: response_timeout_ns(options),
             leaders: vec![None; lanes.len()],
             lanes,
             channels: Vec::new(),
@@ -175,7 +175,7 @@ impl<T> Cluster<T> {
                         channel.wake();
                     }
                 }
-                BESIDE_TOKEN => {}
+                OTHER_CLUSTER_TOKEN => {}
                 index => {
                     self.channels[index as usize].wake();
                     self.ready.push_back(index as usize);
@@ -187,7 +187,7 @@ impl<T> Cluster<T> {
 
     /// Makes [`Cluster::wait`] also return when a socket of `other` is ready.
     pub fn wake_for<U>(&self, other: &Cluster<U>) -> Result<()> {
-        self.poller.watch_poller(&other.poller, BESIDE_TOKEN).context("cannot watch an epoll instance")
+        self.poller.watch_poller(&other.poller, OTHER_CLUSTER_TOKEN).context("cannot watch an epoll instance")
     }
 
     /// Performs the background work of one loop iteration: metadata lookups, new connections and timeouts.
@@ -349,7 +349,7 @@ impl<T> Cluster<T> {
             return Ok(index);
         }
         let index = self.channels.len();
-        let channel = Channel::new(index as u64, address, &self.access, self.answer_timeout_ns)?;
+        let channel = Channel::new(index as u64, address, &self.access, self.response_timeout_ns)?;
         self.channels.push(channel);
         self.by_node.insert((node, lane), index);
         Ok(index)
@@ -369,8 +369,8 @@ fn with_port(address: &str) -> String {
 }
 
 /// Returns the client-side response timeout.
-pub fn answer_timeout_ns(options: &Options) -> u64 {
-    u64::from(options.request_timeout_ms) * NANOS_PER_MILLISECOND + ANSWER_GRACE_NS
+pub fn response_timeout_ns(options: &Options) -> u64 {
+    u64::from(options.request_timeout_ms) * NANOS_PER_MILLISECOND + RESPONSE_GRACE_NS
 }
 
 /// Builds a Metadata request for one topic, with automatic topic creation disabled.

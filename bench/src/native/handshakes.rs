@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use chronik_net::codec::{ApiKey, MetadataRequest};
 
 use super::channel::{Channel, Finished};
-use super::cluster::{answer_timeout_ns, bootstrap_addresses, decode_metadata, metadata_request};
+use super::cluster::{bootstrap_addresses, decode_metadata, metadata_request, response_timeout_ns};
 use super::metadata::check;
 use super::poller::Poller;
 use super::{METADATA_VERSION, SLEEP_NS_MAX};
@@ -66,10 +66,10 @@ impl Tasks {
             let address = &addresses[(client as usize + index) % addresses.len()];
             // With a shared session cache, a task would sometimes find no session left to resume.
             let access = match options.resume_sessions {
-                true => options.access.of_its_own(),
+                true => options.access.with_own_session_cache(),
                 false => options.access.clone(),
             };
-            Channel::new(index as u64, address, &access, answer_timeout_ns(options))
+            Channel::new(index as u64, address, &access, response_timeout_ns(options))
         };
         Ok(Self {
             run: Arc::clone(run),

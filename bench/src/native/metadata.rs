@@ -15,7 +15,7 @@ use chronik_net::codec::{ApiKey, ErrorCode, MetadataRequest, MetadataResponse};
 use hdrhistogram::Histogram;
 
 use super::channel::{Channel, Finished};
-use super::cluster::{answer_timeout_ns, bootstrap_addresses, decode_metadata, metadata_request};
+use super::cluster::{bootstrap_addresses, decode_metadata, metadata_request, response_timeout_ns};
 use super::poller::Poller;
 use super::{METADATA_VERSION, SLEEP_NS_MAX};
 use crate::cli::Options;
@@ -117,7 +117,7 @@ impl Tasks {
         let count = tasks_of(options, client) as usize;
         let channel = |index: usize| {
             let address = &addresses[(client as usize + index) % addresses.len()];
-            Channel::new(index as u64, address, &options.access, answer_timeout_ns(options))
+            Channel::new(index as u64, address, &options.access, response_timeout_ns(options))
         };
         let mut tasks = Self {
             run: Arc::clone(run),
@@ -185,7 +185,7 @@ impl Tasks {
             }
             let now_ns = self.run.clock.now_ns();
             recorder.advance(now_ns);
-            self.give_up_overdue(now_ns, recorder);
+            self.fail_timed_out(now_ns, recorder);
             let ended = pacing.is_over(now_ns) || self.run.stopped() || self.run.count_reached();
             if ended && self.free.count() == self.channels.len() {
                 return Ok(());
@@ -248,7 +248,7 @@ impl Tasks {
         }
     }
 
-    fn give_up_overdue(&mut self, now_ns: u64, recorder: &mut Recorder) {
+    fn fail_timed_out(&mut self, now_ns: u64, recorder: &mut Recorder) {
         for index in 0..self.channels.len() {
             if self.channels[index].is_overdue(now_ns) {
                 let error =

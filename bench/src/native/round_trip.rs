@@ -14,7 +14,7 @@ use super::produce::{Completion, Producer, connect};
 use crate::cli::Options;
 use crate::payload::{Header, read_header};
 use crate::produce::Outcome;
-use crate::round_trip::not_back_within;
+use crate::round_trip::round_trip_timeout;
 use crate::run::{Event, Run, spawn};
 use crate::source::{Polled, Received};
 use crate::topic::next_offsets;
@@ -83,7 +83,7 @@ fn send_and_receive(
         if producer.has_ended() {
             let now_ns = run.clock.now_ns();
             if now_ns > *drain_deadline_ns.get_or_insert(now_ns + timeout_ns) {
-                return Err(not_back_within(timeout));
+                return Err(round_trip_timeout(timeout));
             }
         }
         // Do not sleep after receiving records, because their tasks can now send again.

@@ -102,7 +102,7 @@ impl<'a> Reporter<'a> {
         let now_ns = self.run.clock.now_ns();
         self.on_time(now_ns);
         let extent = self.extent(self.end_ns(now_ns));
-        self.tell_rest(extent);
+        self.report_remaining_intervals(extent);
         self.progress.finish();
         match failure {
             Some(error) => Err(error),
@@ -152,19 +152,19 @@ impl<'a> Reporter<'a> {
                 break;
             }
             let whole = self.extent((window.end_ns - window.start_ns) as i64);
-            self.tell_interval(whole.span(self.next_line));
+            self.report_interval(whole.span(self.next_line));
         }
     }
 
     /// Reports the intervals that have not been reported yet.
-    fn tell_rest(&mut self, extent: Extent) {
+    fn report_remaining_intervals(&mut self, extent: Extent) {
         while self.next_line < extent.numbers().end {
-            self.tell_interval(extent.span(self.next_line));
+            self.report_interval(extent.span(self.next_line));
         }
     }
 
     /// Reports the next interval, which covers `span`.
-    fn tell_interval(&mut self, span: Span) {
+    fn report_interval(&mut self, span: Span) {
         let empty = Totals::default().measured;
         let sample = self.totals.intervals.get(&self.next_line).unwrap_or(&empty);
         self.progress.interval(span, sample);
@@ -278,7 +278,7 @@ mod tests {
         let run = Run::new(&options, mpsc::channel().0);
         let mut reporter = Reporter::new(&options, &run, None);
         reporter.next_line = -60;
-        reporter.tell_rest(reporter.extent(-57_500_000_000));
+        reporter.report_remaining_intervals(reporter.extent(-57_500_000_000));
         assert_eq!(reporter.next_line, -57);
     }
 }

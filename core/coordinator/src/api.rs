@@ -23,11 +23,11 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use std::sync::Arc;
 
-use super::modern::TopicSight;
+use super::modern::TopicVisibility;
 use super::offsets::{in_transaction, plain_commit};
 use super::records::Record;
 use super::share::ShareMessage;
-use super::transaction::{MarkerOrder, ProducerEpoch};
+use super::transaction::{ProducerEpoch, WriteMarkerRequest};
 use super::wire::STRING_BYTES_MAX;
 
 /// Maximum number of protocols that a member may offer. Clients offer one to three. The limit exists because
@@ -97,7 +97,7 @@ pub enum Action<R = GroupResponse> {
     },
     /// Write a transaction marker, and report the result with
     /// [`marker_written`](super::TransactionCoordinator::marker_written).
-    Mark(MarkerOrder),
+    Mark(WriteMarkerRequest),
     /// Send a request about a share group's state, and report the reply with
     /// [`share_answered`](super::GroupCoordinator::share_answered).
     Share(ShareMessage),
@@ -172,7 +172,7 @@ pub enum RequestKind {
     DeleteGroups(DeleteGroupsRequest),
     /// A request for one consumer, share or streams group. The second field restricts the topics visible to
     /// the client; `None` means that all topics are visible.
-    Modern(Arc<ModernRequest>, Option<Arc<dyn TopicSight>>),
+    Modern(Arc<ModernRequest>, Option<Arc<dyn TopicVisibility>>),
 }
 
 /// The responses of a group coordinator.

@@ -100,7 +100,7 @@ impl GroupCoordinator {
         append.modern.into_iter().for_each(|record| self.modern.store(record.key, record.value));
         self.answer_held(append.held, Ok(()));
         if result.is_err() {
-            self.forget_unborn(&keys);
+            self.remove_uncommitted_groups(&keys);
         }
         for (call, request) in append.fetches {
             let waiter = Waiter { call, version: request.version };
@@ -291,13 +291,13 @@ impl GroupCoordinator {
     }
 
     /// Removes groups that were created only for records whose append failed.
-    fn forget_unborn(&mut self, keys: &[RecordKey]) {
+    fn remove_uncommitted_groups(&mut self, keys: &[RecordKey]) {
         for key in keys {
             let name = key.group();
-            let is_unborn = self.groups.get(name).is_some_and(|group| {
+            let is_uncommitted = self.groups.get(name).is_some_and(|group| {
                 !group.is_committed && group.state == State::Empty && group.pending_members.is_empty()
             });
-            if is_unborn && !self.store.has_any(name) {
+            if is_uncommitted && !self.store.has_any(name) {
                 self.groups.remove(name);
             }
         }

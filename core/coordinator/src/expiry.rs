@@ -53,7 +53,7 @@ impl GroupCoordinator {
                 break;
             }
         }
-        self.bury(&ended);
+        self.mark_dead(&ended);
         self.append(changes, Completion::GroupsDeleted { reply: None, groups: ended });
         if self.expiry_cursor.is_some() {
             let next_ms = self.deadline_in(1);

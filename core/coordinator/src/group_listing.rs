@@ -84,7 +84,7 @@ impl GroupCoordinator {
             if error.is_none() {
                 let name: Name = group_id.as_str().into();
                 self.push_deletion(&name, &mut changes);
-                self.bury(std::slice::from_ref(&name));
+                self.mark_dead(std::slice::from_ref(&name));
                 deleted.push(name);
             }
             results.push(result.with_error_code(error.map_or(0, |error| error.code())));
@@ -112,7 +112,7 @@ impl GroupCoordinator {
     }
 
     /// Marks groups as `Dead`, so that they reject requests until their tombstones are committed or fail.
-    pub(super) fn bury(&mut self, names: &[Name]) {
+    pub(super) fn mark_dead(&mut self, names: &[Name]) {
         for name in names {
             let Some(mut group) = self.take(name) else { continue };
             // The group's pending member ids become invalid.

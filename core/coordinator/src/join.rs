@@ -92,7 +92,7 @@ impl GroupCoordinator {
         if !self.has_room(group, member_id) {
             if let Some(member) = group.remove(member_id) {
                 self.end_session(group, member_id);
-                self.dismiss(member, ResponseError::GroupMaxSizeReached);
+                self.fail_pending_requests(member, ResponseError::GroupMaxSizeReached);
                 self.complete_join_if_all_joined(group);
             }
             let refused = join_error(StrBytes::new(), ResponseError::GroupMaxSizeReached);
@@ -140,7 +140,7 @@ impl GroupCoordinator {
             return self.refuse_join(joining, ResponseError::InconsistentGroupProtocol);
         }
         let prefix = joining.instance_id().unwrap_or(joining.client_id);
-        let member_id: Name = format!("{prefix}-{}", self.draw_id()).into();
+        let member_id: Name = format!("{prefix}-{}", self.random_id()).into();
         if let Some(instance_id) = joining.instance_id() {
             return match group.static_member_id(instance_id).cloned() {
                 Some(former_id) => self.rejoin_static_member(group, joining, &former_id, &member_id),
@@ -258,7 +258,7 @@ impl GroupCoordinator {
         let former_leader = group.leader.clone();
         let Some(mut former) = group.replace_static(former_id, new_id) else { return };
         self.end_session(group, former_id);
-        self.dismiss(former.clone(), ResponseError::FencedInstanceId);
+        self.fail_pending_requests(former.clone(), ResponseError::FencedInstanceId);
         former.awaiting_join = None;
         former.awaiting_sync = None;
         self.update_member(group, new_id, joining);
@@ -341,7 +341,7 @@ impl GroupCoordinator {
         let Some(mut group) = self.take(name) else { return };
         for member in std::mem::take(&mut group.members).into_values() {
             self.end_session(&group, &member.id);
-            self.dismiss(member, error);
+            self.fail_pending_requests(member, error);
         }
         self.cancel_timers(&group);
     }

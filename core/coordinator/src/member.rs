@@ -85,7 +85,7 @@ impl Member {
 
     /// Whether the session timeout is ignored because the member is waiting for a response from the
     /// coordinator.
-    pub(super) fn is_excused(&self) -> bool {
+    pub(super) fn is_exempt_from_timeout(&self) -> bool {
         !self.is_new && (self.awaiting_join.is_some() || self.awaiting_sync.is_some())
     }
 

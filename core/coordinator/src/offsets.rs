@@ -75,13 +75,13 @@ impl GroupCoordinator {
         if changes.is_empty() {
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
         }
-        self.make_if_missing(name);
+        self.create_group_if_missing(name);
         let response = Box::new(GroupResponse::OffsetCommit(response));
         self.append(changes, Completion::Reply { waiter, response });
     }
 
     /// Creates a simple group (no members, no protocol) for offsets committed to a group that does not exist.
-    fn make_if_missing(&mut self, name: Name) {
+    fn create_group_if_missing(&mut self, name: Name) {
         if !self.modern.has(&name) {
             self.groups.entry(name).or_insert_with_key(|name| Group::new(name.clone(), self.clock.wall_ms));
         }
@@ -104,7 +104,7 @@ impl GroupCoordinator {
         if changes.is_empty() {
             return self.reply(waiter, response);
         }
-        self.make_if_missing(name);
+        self.create_group_if_missing(name);
         let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
         self.append_for(Some(producer), changes, Completion::Reply { waiter, response: Box::new(response) });
     }

@@ -136,15 +136,15 @@ impl OpenOffsets {
         open.map(|(key, offset)| (key, &offset.value)).chain(staged.map(|(key, value)| (key, value)))
     }
 
-    /// Returns the open offsets as records, grouped by producer. Omits offsets for which `counts_still`
+    /// Returns the open offsets as records, grouped by producer. Omits offsets for which `is_still_current`
     /// returns false.
     pub(super) fn records(
         &self,
-        counts_still: impl Fn(&RecordKey, u64) -> bool,
+        is_still_current: impl Fn(&RecordKey, u64) -> bool,
         timestamp_ms: i64,
     ) -> Vec<(ProducerEpoch, Vec<Record>)> {
         let of_producer = |(id, open): (&i64, &Open)| {
-            let offsets = open.offsets.iter().filter(|(key, offset)| counts_still(key, offset.order));
+            let offsets = open.offsets.iter().filter(|(key, offset)| is_still_current(key, offset.order));
             let record = |(key, offset): (&RecordKey, &Numbered)| Record {
                 key: key.encode(),
                 value: Some(offset.value.encode()),

@@ -100,7 +100,7 @@ impl GroupCoordinator {
         for member_id in missing {
             self.end_session(group, &member_id);
             if let Some(member) = group.remove(&member_id) {
-                self.dismiss(member, ResponseError::UnknownMemberId);
+                self.fail_pending_requests(member, ResponseError::UnknownMemberId);
             }
         }
     }
@@ -135,7 +135,7 @@ impl GroupCoordinator {
     }
 
     /// Handles the expiry of the rebalance timeout or of one period of the initial delay.
-    pub(super) fn join_time_is_up(&mut self, name: &Name) {
+    pub(super) fn on_join_timeout(&mut self, name: &Name) {
         let Some(mut group) = self.take(name) else { return };
         match group.initial_delay {
             Some(delay) if delay.new_member_added && delay.remaining_ms > 0 => {

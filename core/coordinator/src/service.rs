@@ -186,7 +186,7 @@ impl GroupCoordinator {
             self.put(group);
         }
         self.schedule_expiry();
-        self.drop_strays();
+        self.delete_orphaned_offsets();
     }
 
     /// Stops serving after a loss of leadership. Every waiting client gets NOT_COORDINATOR, and all state is
@@ -196,7 +196,7 @@ impl GroupCoordinator {
         let error = ResponseError::NotCoordinator;
         for (_, group) in std::mem::take(&mut self.groups) {
             for member in group.members.into_values() {
-                self.dismiss(member, error);
+                self.fail_pending_requests(member, error);
             }
         }
         for (_, append) in std::mem::take(&mut self.in_flight) {
@@ -259,13 +259,13 @@ impl GroupCoordinator {
         while let Some(key) = self.timers.pop_due(now_ms) {
             match key {
                 TimerKey::Append(token) => self.time_out_append(token),
-                TimerKey::Join(group) => self.join_time_is_up(&group),
-                TimerKey::Sync(group) => self.sync_time_is_up(&group),
-                TimerKey::Session { group, member_id } => self.session_is_over(&group, &member_id),
+                TimerKey::Join(group) => self.on_join_timeout(&group),
+                TimerKey::Sync(group) => self.on_sync_timeout(&group),
+                TimerKey::Session { group, member_id } => self.on_session_timeout(&group, &member_id),
                 TimerKey::Expiry => self.expire_offsets(),
                 TimerKey::ModernExpiry => self.expire_modern(),
                 TimerKey::Member { group, member_id } => self.member_is_due(&group, &member_id),
-                TimerKey::Errand(number) => self.errand_is_due(number),
+                TimerKey::ShareCoordinatorRequest(number) => self.on_share_request_timer(number),
                 TimerKey::Call(call) => self.refuse_call(call, ResponseError::CoordinatorNotAvailable),
                 TimerKey::Positions(group) => self.positions_are_due(&group),
             }
@@ -388,12 +388,12 @@ impl GroupCoordinator {
     }
 
     /// Generates the random part of a member id.
-    pub(super) fn draw_id(&mut self) -> uuid::Uuid {
+    pub(super) fn random_id(&mut self) -> uuid::Uuid {
         uuid::Builder::from_random_bytes((self.ids)().to_be_bytes()).into_uuid()
     }
 
     /// Sends `error` in response to the pending requests of a removed member.
-    pub(super) fn dismiss(&mut self, member: Member, error: ResponseError) {
+    pub(super) fn fail_pending_requests(&mut self, member: Member, error: ResponseError) {
         if let Some(waiter) = member.awaiting_join {
             let member_id = match error {
                 ResponseError::UnknownMemberId => Default::default(),

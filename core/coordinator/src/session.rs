@@ -211,20 +211,20 @@ impl GroupCoordinator {
         };
         self.end_session(group, &member_id);
         if let Some(member) = group.remove(&member_id) {
-            self.dismiss(member, ResponseError::UnknownMemberId);
+            self.fail_pending_requests(member, ResponseError::UnknownMemberId);
         }
         Ok(())
     }
 
     /// Handles the expiry of a member's session timeout.
-    pub(super) fn session_is_over(&mut self, name: &Name, member_id: &Name) {
+    pub(super) fn on_session_timeout(&mut self, name: &Name, member_id: &Name) {
         let Some(mut group) = self.take(name) else { return };
         if group.pending_members.contains(member_id) {
             group.remove(member_id);
             self.complete_join_after_removal(&mut group);
-        } else if group.members.get(member_id).is_some_and(|member| !member.is_excused()) {
+        } else if group.members.get(member_id).is_some_and(|member| !member.is_exempt_from_timeout()) {
             if let Some(member) = group.remove(member_id) {
-                self.dismiss(member, ResponseError::UnknownMemberId);
+                self.fail_pending_requests(member, ResponseError::UnknownMemberId);
             }
             match group.state {
                 State::Stable | State::CompletingRebalance => self.prepare_rebalance(&mut group),
@@ -235,14 +235,14 @@ impl GroupCoordinator {
     }
 
     /// Removes the members that joined the generation but sent no SyncGroup in time, and starts a rebalance.
-    pub(super) fn sync_time_is_up(&mut self, name: &Name) {
+    pub(super) fn on_sync_timeout(&mut self, name: &Name) {
         let Some(mut group) = self.take(name) else { return };
         let in_generation = matches!(group.state, State::CompletingRebalance | State::Stable);
         if in_generation && !group.pending_sync.is_empty() {
             for member_id in std::mem::take(&mut group.pending_sync) {
                 self.end_session(&group, &member_id);
                 if let Some(member) = group.remove(&member_id) {
-                    self.dismiss(member, ResponseError::UnknownMemberId);
+                    self.fail_pending_requests(member, ResponseError::UnknownMemberId);
                 }
             }
             self.prepare_rebalance(&mut group);

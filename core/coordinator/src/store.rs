@@ -226,13 +226,13 @@ impl Store {
 
     /// Returns the offset records of open transactions, except offsets that a later commit has superseded.
     pub(super) fn open_records(&self, timestamp_ms: i64) -> Vec<(ProducerEpoch, Vec<Record>)> {
-        let counts_still = |key: &RecordKey, order: u64| match key {
+        let is_still_current = |key: &RecordKey, order: u64| match key {
             RecordKey::Offset { group, topic, partition } => {
                 self.offset(group, topic, *partition).is_none_or(|slot| order > slot.order)
             }
             RecordKey::Group { .. } => false,
         };
-        self.open.records(counts_still, timestamp_ms)
+        self.open.records(is_still_current, timestamp_ms)
     }
 
     /// The newest append that is still in flight.

@@ -23,7 +23,7 @@ pub(super) enum TimerKey {
     /// The session or rebalance timeout of a member of a modern group.
     Member { group: Name, member_id: Name },
     /// The time to send or resend a request to a share coordinator.
-    Errand(i64),
+    ShareCoordinatorRequest(i64),
     /// The timeout of a client request that is waiting for replies from share coordinators.
     Call(u64),
     /// The next refresh of a share group's partition positions.

@@ -179,7 +179,7 @@ impl GroupCoordinator {
     }
 
     /// Deletes the offsets of topics and partitions that do not exist.
-    pub(super) fn drop_strays(&mut self) {
+    pub(super) fn delete_orphaned_offsets(&mut self) {
         let deletions: BTreeMap<&str, i64> =
             self.deletions.0.iter().map(|(name, at)| (&**name, *at)).collect();
         let is_stray = |topic: &Name, partition: i32, value: &OffsetAndMetadata| {

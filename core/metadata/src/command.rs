@@ -68,7 +68,7 @@ pub struct MetadataReplica {
 
 /// The replica assignment of a new partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionPlacement {
+pub struct PartitionAssignment {
     /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The replicas. The first is the preferred leader once the cluster is stable.
@@ -150,7 +150,7 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         configs: BTreeMap<String, String>,
         /// Its partitions.
-        partitions: Vec<PartitionPlacement>,
+        partitions: Vec<PartitionAssignment>,
     },
     /// Deletes a topic and its partitions.
     DeleteTopic {
@@ -166,7 +166,7 @@ pub enum Command {
         /// Index of the first new partition, which is the current partition count.
         first: i32,
         /// The partitions.
-        partitions: Vec<PartitionPlacement>,
+        partitions: Vec<PartitionAssignment>,
     },
     /// Sets and removes configs.
     ChangeConfigs {
@@ -413,6 +413,10 @@ pub fn decode(record: &[u8]) -> Result<Command, DecodeError> {
     Ok(record.command)
 }
 
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::PartitionAssignment as PartitionPlacement;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -423,7 +427,7 @@ mod tests {
             id: Uuid::from_u128(7),
             name: "t".to_owned(),
             configs: BTreeMap::from([("retention.ms".to_owned(), "1".to_owned())]),
-            partitions: vec![PartitionPlacement {
+            partitions: vec![PartitionAssignment {
                 group: RaftGroupId(3),
                 replicas: vec![Replica { node: NodeId(1), peer: PeerId(9) }],
                 first_leader: None,

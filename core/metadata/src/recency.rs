@@ -9,7 +9,7 @@
 //!
 //! ```text
 //! shard 0 ──last log index?──▶ members ──▶ [`Survey`]: a majority had no entry beyond those published here
-//!                                            └─▶ [`Recency`], as of the request ◀── read by every shard, for each authorization
+//!                                            └─▶ [`Freshness`], as of the request ◀── read by every shard, for each authorization
 //! ```
 //! This works without a leader and while the metadata quorum is quiescent. Pure.
 //!
@@ -29,42 +29,42 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftIndex};
 ///
 /// Elections, node restarts and reconnections take far less time, so a cluster with a working majority
 /// rejects no clients.
-pub const RIGHTS_HOLD_MS: u64 = 10_000;
+pub const STALENESS_MAX_MS: u64 = 10_000;
 
-/// Interval between surveys. Several surveys can fail within [`RIGHTS_HOLD_MS`] without affecting clients.
+/// Interval between surveys. Several surveys can fail within [`STALENESS_MAX_MS`] without affecting clients.
 pub const SURVEY_EVERY_MS: u64 = 2_000;
 
 /// Minimum interval between resends of the survey request while a node is rejecting clients. Resending is
 /// needed because members that are still forming the quorum do not reply.
 const REPEAT_MS: u64 = 50;
 
-/// The value of [`Recency::until_ms`] for a node whose metadata cannot be older than that of any other node.
-const FOR_GOOD: u64 = u64::MAX;
+/// The value of [`Freshness::until_ms`] for a node whose metadata cannot be older than that of any other node.
+const ALWAYS_FRESH: u64 = u64::MAX;
 
 /// The time until which a node's ACLs and credentials may be used. There is one per node: shard 0 writes it
 /// and every shard reads it.
 ///
 /// Times come from a clock that keeps running while the machine is suspended (CLOCK_BOOTTIME).
 #[derive(Debug)]
-pub struct Recency {
+pub struct Freshness {
     /// Whether any listener authenticates or authorizes clients. If none does, no surveys are needed.
     is_needed: bool,
     /// The time until which the metadata is fresh; 0 until freshness is first confirmed.
     until_ms: AtomicU64,
 }
 
-impl Default for Recency {
+impl Default for Freshness {
     /// Returns the value for a node that neither authenticates nor authorizes clients.
     fn default() -> Self {
         Self::new(false)
     }
 }
 
-impl Recency {
+impl Freshness {
     /// Creates the value for a node that has just started.
     #[must_use]
     pub fn new(is_needed: bool) -> Self {
-        Self { is_needed, until_ms: AtomicU64::new(if is_needed { 0 } else { FOR_GOOD }) }
+        Self { is_needed, until_ms: AtomicU64::new(if is_needed { 0 } else { ALWAYS_FRESH }) }
     }
 
     /// Whether the node must track metadata freshness.
@@ -83,17 +83,17 @@ impl Recency {
 
     /// Records that every change committed by `as_of_ms` has been published on this node.
     pub fn confirm(&self, as_of_ms: u64) {
-        self.until_ms.store(as_of_ms.saturating_add(RIGHTS_HOLD_MS), Ordering::Relaxed);
+        self.until_ms.store(as_of_ms.saturating_add(STALENESS_MAX_MS), Ordering::Relaxed);
     }
 
     /// Marks the metadata as always fresh, because no change can be committed without this node.
-    pub fn confirm_for_good(&self) {
-        self.until_ms.store(FOR_GOOD, Ordering::Relaxed);
+    pub fn mark_always_fresh(&self) {
+        self.until_ms.store(ALWAYS_FRESH, Ordering::Relaxed);
     }
 
     /// Whether the metadata is marked as always fresh.
-    pub fn is_for_good(&self) -> bool {
-        self.until_ms.load(Ordering::Relaxed) == FOR_GOOD
+    pub fn is_always_fresh(&self) -> bool {
+        self.until_ms.load(Ordering::Relaxed) == ALWAYS_FRESH
     }
 }
 
@@ -138,7 +138,7 @@ impl Survey {
     }
 
     /// Records that the request is sent to a node. Returns false if it had already been sent.
-    pub fn is_to_ask(&mut self, node: NodeId) -> bool {
+    pub fn mark_requested(&mut self, node: NodeId) -> bool {
         self.asked.insert(node)
     }
 
@@ -172,22 +172,26 @@ impl Survey {
     }
 }
 
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::{Freshness as Recency, STALENESS_MAX_MS as RIGHTS_HOLD_MS};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn permissions_expire_a_fixed_time_after_the_last_confirmation() {
-        let recency = Recency::new(true);
+        let recency = Freshness::new(true);
         assert!(
-            !recency.holds(0) && !recency.holds(RIGHTS_HOLD_MS),
+            !recency.holds(0) && !recency.holds(STALENESS_MAX_MS),
             "metadata that was never confirmed must not count as fresh"
         );
         recency.confirm(5_000);
-        assert!(recency.holds(5_000 + RIGHTS_HOLD_MS - 1) && !recency.holds(5_000 + RIGHTS_HOLD_MS));
-        recency.confirm_for_good();
-        assert!(recency.holds(u64::MAX - 1) && recency.is_for_good());
-        assert!(Recency::new(false).holds(1 << 60), "freshness is not needed without authorization");
+        assert!(recency.holds(5_000 + STALENESS_MAX_MS - 1) && !recency.holds(5_000 + STALENESS_MAX_MS));
+        recency.mark_always_fresh();
+        assert!(recency.holds(u64::MAX - 1) && recency.is_always_fresh());
+        assert!(Freshness::new(false).holds(1 << 60), "freshness is not needed without authorization");
     }
 
     #[test]
@@ -205,11 +209,11 @@ mod tests {
     #[test]
     fn a_repeated_survey_keeps_its_start_time_and_replies() {
         let mut survey = Survey::new(1, 0, PeerId(1), RaftIndex(0));
-        for (now_ms, is_to_ask) in
+        for (now_ms, mark_requested) in
             [(0, true), (REPEAT_MS - 1, false), (REPEAT_MS, true), (REPEAT_MS + 1, false)]
         {
             survey.repeat(now_ms);
-            assert_eq!(survey.is_to_ask(NodeId(2)), is_to_ask, "{now_ms}");
+            assert_eq!(survey.mark_requested(NodeId(2)), mark_requested, "{now_ms}");
             survey.told(1, PeerId(2), RaftIndex(now_ms));
         }
         assert!(survey.asked_ms() == 0 && survey.ended_by(PeerId(2), RaftIndex(0)));
@@ -218,8 +222,8 @@ mod tests {
     #[test]
     fn request_is_resent_after_a_broken_connection() {
         let mut survey = Survey::new(1, 0, PeerId(1), RaftIndex(0));
-        assert!(survey.is_to_ask(NodeId(2)) && !survey.is_to_ask(NodeId(2)));
+        assert!(survey.mark_requested(NodeId(2)) && !survey.mark_requested(NodeId(2)));
         survey.lost(NodeId(2));
-        assert!(survey.is_to_ask(NodeId(2)));
+        assert!(survey.mark_requested(NodeId(2)));
     }
 }

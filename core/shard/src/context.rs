@@ -28,7 +28,7 @@ use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
 use super::open::Damaged;
 use super::partition::{Partition, Waiter, Waiting};
-use super::replication::gone_among;
+use super::replication::replaced_replicas;
 use super::space::DiskSpace;
 use super::stop::Stopping;
 use crate::metrics::ShardMetrics;
@@ -241,7 +241,7 @@ impl ShardContext {
     ///
     /// A replica that is being added counts only once it has caught up and become a voter, so a reassignment
     /// never causes writes to be rejected.
-    pub(super) fn in_sync_wanted(&self, group: RaftGroupId) -> usize {
+    pub(super) fn required_in_sync(&self, group: RaftGroupId) -> usize {
         let Some(partition) = self.partitions.get(&group) else { return 0 };
         let configured = partition.config.min_insync_replicas as usize;
         let voter_count = partition.in_sync.voter_count;
@@ -307,7 +307,7 @@ impl ShardContext {
     }
 
     /// Applies a partition's new replica assignment. Raft does not wait for new members on unreachable nodes.
-    pub(super) fn members_placed(&mut self, group: RaftGroupId, placed: Vec<Replica>) {
+    pub(super) fn apply_assignment(&mut self, group: RaftGroupId, placed: Vec<Replica>) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
         let before = std::mem::replace(&mut partition.members, placed);
         self.tell_unreachable(group, &before);
@@ -320,7 +320,7 @@ impl ShardContext {
     /// the leader would wait for them, and keep the Raft group active while their replacements catch up.
     pub(super) fn tell_unreachable(&mut self, group: RaftGroupId, known: &[Replica]) {
         let Some(partition) = self.partitions.get_mut(&group) else { return };
-        let gone = gone_among(&partition.members);
+        let gone = replaced_replicas(&partition.members);
         let before = std::mem::replace(&mut partition.gone, gone);
         let is_lost = |member: &&Replica| {
             let is_away = !self.nodes_up.contains(&member.node) && !known.contains(member);

@@ -21,7 +21,7 @@ use uuid::Uuid;
 use super::context::ShardContext;
 
 /// Maximum number of partitions created per step, which takes a few milliseconds.
-pub(super) const MADE_PER_TURN_MAX: usize = 64;
+pub(super) const CREATED_PER_STEP_MAX: usize = 64;
 /// When a shard has this many young Raft groups, it creates a queued replica only when a message arrives for
 /// that replica.
 const YOUNG_MAX: usize = 256;
@@ -42,7 +42,7 @@ pub(super) struct Waiting {
     pub(super) topic: Uuid,
     pub(super) number: i32,
     /// Whether this replica campaigns first.
-    pub(super) stands_first: bool,
+    pub(super) campaigns_first: bool,
     queued_at_ms: u64,
 }
 
@@ -67,11 +67,11 @@ impl PartitionCreation {
         group: RaftGroupId,
         topic: Uuid,
         number: i32,
-        stands_first: bool,
+        campaigns_first: bool,
     ) {
-        let waiting = Waiting { topic, number, stands_first, queued_at_ms: context.now.mono_ms };
+        let waiting = Waiting { topic, number, campaigns_first, queued_at_ms: context.now.mono_ms };
         if self.waiting.insert(group, waiting).is_none() {
-            match stands_first {
+            match campaigns_first {
                 true => self.standing.push_back(group),
                 false => self.following.push_back(group),
             }

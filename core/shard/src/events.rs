@@ -13,10 +13,10 @@ use chronik_raft::eraftpb::MessageType;
 use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FileJob, PoolLimits};
 use chronik_wal::shard_wal::{TurnWrite, WalJob};
-use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, TurnNumber};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, WalWriteNumber};
 use chronik_wal::write_cache::{CacheFile, CacheJob};
 
-use super::clients::{OpenJob, Opened};
+use super::clients::{Opened, ValidateJob};
 use super::coordinators::MetadataWait;
 use super::message::{Call, LeaderEvent, PeerMessage, PeerOut, Reply, Request};
 
@@ -41,7 +41,7 @@ pub enum Event {
         request: Request,
     },
     /// The WAL write with this number is durable.
-    TurnDurable(TurnNumber),
+    TurnDurable(WalWriteNumber),
     /// The WAL write in flight failed with a transient error. It is retried until it succeeds.
     TurnRefused,
     /// A job has finished.
@@ -108,7 +108,7 @@ pub enum Job {
     /// Creates the write cache.
     Cache(CacheJob),
     /// Decompresses and validates newly produced batches.
-    Open(OpenJob),
+    Open(ValidateJob),
     /// Measures the free space of a directory's file system.
     FreeSpace(PathBuf),
 }

@@ -264,7 +264,7 @@ impl Shard {
             }
             TransactionMessage::Begin { producer_id, number, error } => {
                 let context = &mut self.context;
-                let admitted = self.clients.admission_answered(context, group, producer_id, number, error);
+                let admitted = self.clients.verification_answered(context, group, producer_id, number, error);
                 for (call, partition, request) in admitted {
                     self.serve_group(call, partition, *request);
                 }
@@ -332,7 +332,7 @@ impl Shard {
     }
 
     fn raft_message(&mut self, from: NodeId, group: RaftGroupId, message: Message) {
-        if self.replication.is_to_come(&self.context, group) {
+        if self.replication.is_not_known_yet(&self.context, group) {
             return self.replication.keep_early(&mut self.context, from, group, message);
         }
         if self.creation.is_waiting(group) {

@@ -7,7 +7,7 @@
 //! replicating can still serve producers. A produced batch that does not fit waits at the client. An entry
 //! that does not fit waits at the leader, which sends it again (`chronik_raft::driver::Room`).
 //!
-//! A batch larger than half the budget may exceed the budget, one batch at a time (`passes_beyond`).
+//! A batch larger than half the budget may exceed the budget, one batch at a time (`may_exceed_budget`).
 //!
 //! Entries from the leader of the metadata quorum, heartbeats, votes and snapshots are small and are never
 //! rejected. Writes by coordinators and the controller count against the budget like produced batches, with
@@ -50,13 +50,13 @@ impl ShardContext {
     /// Returns whether `bytes` more bytes may be proposed.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
-        let led = self.driver.led_bytes() as u64 + self.unfollowed_bytes();
+        let led = self.driver.led_bytes() as u64 + self.pending_produce_bytes();
         let fits = in_memory + bytes <= budget && led + bytes <= share(budget);
         let has_wal_room = self.has_wal_room(bytes);
         if !has_wal_room {
             self.wal.hurry();
         }
-        (fits || self.passes_beyond(bytes, in_memory)) && has_wal_room
+        (fits || self.may_exceed_budget(bytes, in_memory)) && has_wal_room
     }
 
     /// Returns whether the controller may propose `bytes` more bytes. A WAL that is retained after corruption
@@ -70,9 +70,9 @@ impl ShardContext {
     }
 
     /// Returns how much of `wanted` bytes this shard can accept from leaders on other nodes.
-    pub(super) fn room_to_follow(&self, wanted: u64) -> Room {
+    pub(super) fn follower_capacity(&self, wanted: u64) -> Room {
         let (in_memory, budget) = (self.memory_bytes(), self.limits.tail_bytes_max);
-        let followed = in_memory - self.driver.led_bytes() as u64 - self.unfollowed_bytes();
+        let followed = in_memory - self.driver.led_bytes() as u64 - self.pending_produce_bytes();
         let room = budget.saturating_sub(in_memory).min(share(budget).saturating_sub(followed));
         let space = self.space_to_follow();
         let allowed = room.min(space).min(wanted);
@@ -87,16 +87,16 @@ impl ShardContext {
         }
         // Whenever a batch larger than the budget would be accepted from a client, one entry of any size is
         // accepted from a leader.
-        let passes_beyond =
-            !self.disk_is_full() && self.passes_beyond(budget, in_memory) && self.has_wal_room(1);
-        let takes_one = passes_beyond || !(self.waits_for_disk() || self.wal.is_overdrawn());
+        let may_exceed_budget =
+            !self.disk_is_full() && self.may_exceed_budget(budget, in_memory) && self.has_wal_room(1);
+        let takes_one = may_exceed_budget || !(self.waits_for_disk() || self.wal.is_overdrawn());
         Room { bytes, takes_one: takes_one && space > 0 }
     }
 
     /// Returns whether a batch of `bytes` bytes may exceed the budget. A batch larger than half the budget
     /// would rarely fit, because up to a quarter of the budget stays in memory as a cache after it is written
     /// to files. Such a batch is accepted as long as everything else uses at most half the budget.
-    fn passes_beyond(&self, bytes: u64, in_memory: u64) -> bool {
+    fn may_exceed_budget(&self, bytes: u64, in_memory: u64) -> bool {
         let half = self.limits.tail_bytes_max / 2;
         bytes > half && in_memory <= half
     }
@@ -105,7 +105,7 @@ impl ShardContext {
     pub(super) fn let_leaders_send(&mut self) {
         if self.driver.is_short() {
             let wanted = self.limits.tail_bytes_max / ROOM_AGAIN_PART;
-            let room = self.room_to_follow(wanted);
+            let room = self.follower_capacity(wanted);
             if room.takes_one || room.bytes >= wanted {
                 self.driver.room_again();
             }
@@ -118,11 +118,11 @@ impl ShardContext {
         self.driver.tail_bytes() as u64
             + self.driver.taken_bytes() as u64
             + self.memory.early_bytes
-            + self.unfollowed_bytes()
+            + self.pending_produce_bytes()
     }
 
     /// Returns the bytes in memory that clients have sent and that no tail counts yet.
-    fn unfollowed_bytes(&self) -> u64 {
+    fn pending_produce_bytes(&self) -> u64 {
         let memory = &self.memory;
         memory.proposed_bytes + memory.held_bytes + memory.opening_bytes
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use chronik_core_coordinator::share::ShareMessage;
-use chronik_core_coordinator::transaction::{ProducerEpoch, TransactionAnswer, TransactionRequest};
+use chronik_core_coordinator::transaction::{ProducerEpoch, TransactionRequest, TransactionResponse};
 use chronik_core_coordinator::{GroupRequest, GroupResponse};
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::modern::Delivery;
@@ -343,9 +343,9 @@ pub enum Reply {
     /// The reply to [`Request::Share`]: one delivery for each item.
     Share(Vec<Delivery>),
     /// A transaction coordinator's response.
-    Transaction(Box<TransactionAnswer>),
+    Transaction(Box<TransactionResponse>),
     /// The responses of all transaction coordinators of the shard.
-    TransactionAll(Vec<TransactionAnswer>),
+    TransactionAll(Vec<TransactionResponse>),
     /// One error code for each marker, in request order.
     Markers(Vec<ErrorCode>),
     /// The active controller's response.
@@ -476,9 +476,9 @@ pub enum Isolation {
 /// several shards completes under the same condition as a request on one shard. Each shard updates only its
 /// own contribution. The shard whose update makes the total reach `min_bytes` replies.
 #[derive(Clone, Debug, Default)]
-pub struct FoundElsewhere(Arc<AtomicU64>);
+pub struct SharedFetchBytes(Arc<AtomicU64>);
 
-impl FoundElsewhere {
+impl SharedFetchBytes {
     /// Changes one shard's contribution from `before` to `after` bytes, and returns the new total.
     pub(crate) fn change(&self, before: u64, after: u64) -> u64 {
         let change = after.wrapping_sub(before);
@@ -501,7 +501,7 @@ pub struct FetchSlice {
     /// The partitions, in request order.
     pub items: Vec<FetchItem>,
     /// The shared byte count, if other shards read for the same request.
-    pub elsewhere: Option<FoundElsewhere>,
+    pub elsewhere: Option<SharedFetchBytes>,
 }
 
 /// One partition of a fetch.
@@ -654,3 +654,7 @@ pub struct PartitionSize {
     /// Number of segments.
     pub segment_count: u32,
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::SharedFetchBytes as FoundElsewhere;

@@ -2,14 +2,14 @@
 //! and limited to the requested scope.
 //!
 //! [`Shard::report`] does not modify the shard. The admin thread sends its request through the mailbox
-//! (`Mail::Inspect`) and waits for the report. The shard never waits.
+//! (`MailboxItem::Inspect`) and waits for the report. The shard never waits.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::mpsc;
 
 use chronik_core_coordinator::report::GroupReport;
-use chronik_core_coordinator::transaction::{TransactionFigures, TransactionView};
+use chronik_core_coordinator::transaction::{TransactionStats, TransactionView};
 use chronik_raft::driver::{DriverCounters, MemberProgress};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
@@ -214,7 +214,7 @@ pub struct Totals {
     /// Share group statistics for the partitions that this shard leads.
     pub shares: ShareFigures,
     /// Statistics of the transactions that this shard coordinates.
-    pub transactions: TransactionFigures,
+    pub transactions: TransactionStats,
     /// Open transactions in the partitions that this shard leads, counted once per partition.
     pub open_in_partitions: usize,
 }
@@ -329,7 +329,7 @@ impl Shard {
                     let in_sync = self.in_sync_of(partition);
                     let count = in_sync.nodes.len();
                     totals.under_replicated += usize::from(count < in_sync.replica_count);
-                    let wanted = self.context.in_sync_wanted(*group);
+                    let wanted = self.context.required_in_sync(*group);
                     totals.under_min_isr += usize::from(count < wanted);
                     totals.at_min_isr += usize::from(count == wanted);
                 }

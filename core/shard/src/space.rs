@@ -113,7 +113,7 @@ impl ShardContext {
             |node: &NodeId| self.space.low_nodes.contains_key(node) && !is_planted(Bug::DiskLowIgnored);
         let takes_more =
             |node: &&NodeId| **node == self.node || (self.nodes_up.contains(node) && !is_low(node));
-        let needed = (self.voter_count(group) / 2 + 1).max(self.in_sync_wanted(group));
+        let needed = (self.voter_count(group) / 2 + 1).max(self.required_in_sync(group));
         self.space.is_low
             || partition.members.iter().any(|member| is_low(&member.node))
                 && partition.in_sync.nodes().iter().filter(takes_more).count() < needed

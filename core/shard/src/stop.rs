@@ -52,7 +52,7 @@ impl Shard {
             self.clients.reject_unverified(&mut self.context);
         }
         let quiet = self.clients.counts().produces == 0;
-        if !self.context.serves() && self.coordinators.end_those_done(&mut self.context) {
+        if !self.context.serves() && self.coordinators.deactivate_drained(&mut self.context) {
             self.run_coordinators();
         }
         if self.context.stopping == Stopping::Draining && quiet {

@@ -21,7 +21,7 @@ use chronik_wal::partition::{FileDone, FileLimits, PartitionIdentity, PartitionL
 use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::Shard;
-use super::creation::MADE_PER_TURN_MAX;
+use super::creation::CREATED_PER_STEP_MAX;
 use crate::partition::{Partition, PartitionName, is_compacted, producer_limits};
 
 impl Shard {
@@ -94,8 +94,8 @@ impl Shard {
                 continue;
             }
             let placed = usize::try_from(number).ok().and_then(|at| topic.partitions.get(at));
-            let stands_first = placed.is_some_and(|placed| placed.first_leader == self.context.node);
-            self.creation.queue(&self.context, partition.group, topic.id, number, stands_first);
+            let campaigns_first = placed.is_some_and(|placed| placed.first_leader == self.context.node);
+            self.creation.queue(&self.context, partition.group, topic.id, number, campaigns_first);
         }
     }
 
@@ -104,7 +104,7 @@ impl Shard {
         if !self.creation.begin_turn(&self.context) {
             return false;
         }
-        for _ in 0..MADE_PER_TURN_MAX {
+        for _ in 0..CREATED_PER_STEP_MAX {
             let Some(group) = self.creation.next(self.context.now.mono_ms) else { return false };
             self.make_partition(group);
         }
@@ -121,7 +121,7 @@ impl Shard {
         }
         self.add_partition(&view, at);
         self.creation.made(group, self.context.now.mono_ms);
-        if waiting.stands_first {
+        if waiting.campaigns_first {
             self.context.driver.campaign(group);
         }
     }
@@ -140,7 +140,7 @@ impl Shard {
         }
         let held = self.context.driver.state(group).map(|state| state.peer);
         if held.is_some() && held == own {
-            self.context.members_placed(group, partition.replicas.to_vec());
+            self.context.apply_assignment(group, partition.replicas.to_vec());
             self.replication.drive_membership(&mut self.context, group);
             self.replication.preference_changed(&self.context, group);
             return self.replication.refresh_in_sync(&mut self.context, group);
@@ -283,7 +283,7 @@ impl Shard {
         self.storage.keep_while_written(&self.context, group, mark);
         self.replication.throttle_ends(&mut self.context, group);
         self.quorum_heard(group);
-        self.clients.end_admissions(&mut self.context, group);
+        self.clients.reject_verifications(&mut self.context, group);
         let fetches = std::mem::take(&mut partition.fetch_waiters);
         self.clients.partition_removed(&mut self.context, group, fetches);
         self.storage.delete_replica(&mut self.context, group, partition);

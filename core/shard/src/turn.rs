@@ -55,7 +55,7 @@ impl Shard {
             if self.controller.is_some() {
                 self.tell_leaders();
             }
-            let is_image_under_way = self.storage.begins_anew(RaftGroupId::METADATA);
+            let is_image_under_way = self.storage.is_being_reset(RaftGroupId::METADATA);
             self.on_controller(|controller, context| controller.run(context, is_image_under_way));
             // New proposals from coordinators and the controller must be handled in this step, because
             // nothing else would wake the shard for them.
@@ -81,11 +81,11 @@ impl Shard {
                 self.storage.write_files(&mut self.context, is_short);
             }
             self.storage.recycle(&mut self.context);
-            self.storage.keep_starts_short(&mut self.context);
+            self.storage.bound_recovery_time(&mut self.context);
         }
         self.proceed_stop();
         self.tell_leaders();
-        self.on_controller(|controller, context| controller.tell_news(context));
+        self.on_controller(|controller, context| controller.announce_changes(context));
         self.context.watch_space();
         self.context.wal.idle_tick(now.mono_ms);
         while let Some(job) = self.context.wal.next_job(now.mono_ms) {
@@ -144,7 +144,7 @@ impl Shard {
             match timer {
                 Timer::Produce(slice) => self.clients.produce_timed_out(&mut self.context, slice),
                 Timer::Admission(group, producer_id) => {
-                    self.clients.admission_due(&mut self.context, group, producer_id);
+                    self.clients.verification_timed_out(&mut self.context, group, producer_id);
                 }
                 Timer::Fetch(fetch) => self.clients.fetch_due(&mut self.context, fetch),
                 Timer::Commit(call) => self.clients.commit_timed_out(&mut self.context, call),
@@ -161,7 +161,7 @@ impl Shard {
                     self.on_controller(|controller, context| controller.forward_timed_out(context, sequence));
                 }
                 Timer::Controller => {
-                    let is_image_under_way = self.storage.begins_anew(RaftGroupId::METADATA);
+                    let is_image_under_way = self.storage.is_being_reset(RaftGroupId::METADATA);
                     self.on_controller(|controller, context| {
                         controller.run_periodic_tasks(context, is_image_under_way);
                     });
@@ -319,11 +319,11 @@ impl Shard {
     /// Resumes everything that waited for quorum contact. Called when the Raft group's quorum has responded
     /// or this replica has lost leadership.
     pub(super) fn quorum_heard(&mut self, group: RaftGroupId) {
-        self.clients.settle_doubted(&mut self.context, group);
+        self.clients.retry_out_of_sequence(&mut self.context, group);
         if group == RaftGroupId::METADATA
             && matches!(self.context.driver.leadership(group), Some(Leadership::Leader { .. }))
         {
-            self.on_controller(|controller, context| controller.plans_are_sure(context));
+            self.on_controller(|controller, context| controller.leadership_confirmed(context));
         }
         for number in self.clients.waiting_for(group) {
             if let Some((call, request)) = self.clients.take_heard(number, group) {
@@ -358,7 +358,7 @@ impl Shard {
                 partition.trimming = false;
             }
             self.decide(group, decided);
-            self.clients.end_admissions(&mut self.context, group);
+            self.clients.reject_verifications(&mut self.context, group);
         } else {
             self.became_leader(group);
         }
@@ -384,7 +384,7 @@ impl Shard {
             self.quorum_heard(group);
         }
         if group == RaftGroupId::METADATA {
-            let is_image_under_way = self.storage.begins_anew(group);
+            let is_image_under_way = self.storage.is_being_reset(group);
             self.on_controller(|controller, context| match leads {
                 true => controller.lead(context, is_image_under_way),
                 false => controller.resign(context),

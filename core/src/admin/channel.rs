@@ -59,7 +59,7 @@ impl Write for Timed {
 
 /// The reason why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unsecured {
+pub(super) enum TlsHandshakeError {
     /// The client sent plaintext. The server can still send it an error in plaintext.
     #[error("the client sent plaintext")]
     Plain,
@@ -93,20 +93,20 @@ impl Channel {
     /// # Errors
     /// If the handshake fails; the connection then remains plaintext. A TLS alert has been sent if the client
     /// understands alerts.
-    pub(super) fn secure(&mut self, config: Arc<ServerConfig>) -> Result<(), Unsecured> {
+    pub(super) fn secure(&mut self, config: Arc<ServerConfig>) -> Result<(), TlsHandshakeError> {
         self.socket.socket.set_read_timeout(Some(self.socket.left()?))?;
         let mut first = [0];
         match self.socket.socket.peek(&mut first).map_err(timed_out)? {
-            0 => return Err(Unsecured::Gone(io::ErrorKind::UnexpectedEof.into())),
-            _ if first != [HANDSHAKE_RECORD] => return Err(Unsecured::Plain),
+            0 => return Err(TlsHandshakeError::Gone(io::ErrorKind::UnexpectedEof.into())),
+            _ if first != [HANDSHAKE_RECORD] => return Err(TlsHandshakeError::Plain),
             _ => {}
         }
-        let mut tls =
-            ServerConnection::new(config).map_err(|error| Unsecured::Refused(io::Error::other(error)))?;
+        let mut tls = ServerConnection::new(config)
+            .map_err(|error| TlsHandshakeError::Refused(io::Error::other(error)))?;
         while tls.is_handshaking() {
             tls.complete_io(&mut self.socket).map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidData => Unsecured::Refused(error),
-                _ => Unsecured::Gone(error),
+                io::ErrorKind::InvalidData => TlsHandshakeError::Refused(error),
+                _ => TlsHandshakeError::Gone(error),
             })?;
         }
         self.tls = Some(Box::new(tls));

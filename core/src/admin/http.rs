@@ -18,7 +18,7 @@ use rustix::net::{SocketFlags, accept_with};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
-use super::channel::{Channel, Unsecured};
+use super::channel::{Channel, TlsHandshakeError};
 use super::request::{Get, Response, head_end, parse, wants_body};
 
 /// Maximum number of connections served concurrently. Enough for a few scrapers, probes and people.
@@ -51,7 +51,7 @@ pub(super) trait Site: Send + Sync {
     fn tls(&self) -> Option<Arc<ServerConfig>>;
 
     /// Called when a TLS handshake has finished.
-    fn shook_hands(&self, succeeded: bool);
+    fn handshake_finished(&self, succeeded: bool);
 
     /// Returns the maximum size of a request head, in bytes. A longer head gets 431.
     fn head_bytes_max(&self) -> usize;
@@ -161,7 +161,7 @@ fn serve(socket: TcpStream, site: &dyn Site, is_refused: bool) {
     let mut channel = Channel::new(socket, READ_DEADLINE);
     if let Some(config) = site.tls() {
         match channel.secure(config) {
-            Ok(()) => site.shook_hands(true),
+            Ok(()) => site.handshake_finished(true),
             Err(failure) => return turn_away(channel, site, address, &failure),
         }
     }
@@ -182,14 +182,14 @@ fn serve(socket: TcpStream, site: &dyn Site, is_refused: bool) {
     respond(channel, &response, with_body);
 }
 
-fn turn_away(channel: Channel, site: &dyn Site, client: SocketAddr, failure: &Unsecured) {
+fn turn_away(channel: Channel, site: &dyn Site, client: SocketAddr, failure: &TlsHandshakeError) {
     tracing::debug!(%client, %failure, "TLS handshake of an admin connection failed");
-    if let Unsecured::Gone(_) = failure {
+    if let TlsHandshakeError::Gone(_) = failure {
         return;
     }
-    site.shook_hands(false);
+    site.handshake_finished(false);
     match failure {
-        Unsecured::Plain => {
+        TlsHandshakeError::Plain => {
             respond(channel, &Response::error(400, "this port requires HTTPS: use https://"), true);
         }
         _ => channel.close(),

@@ -13,12 +13,12 @@ use chronik_wal::types::{KafkaOffset, RaftGroupId, ShardId};
 
 use super::NodeView;
 use crate::metadata::snapshot::Snapshot;
-use crate::runtime::pump::Mail;
+use crate::runtime::pump::MailboxItem;
 use crate::shard::message::{Reply, Request};
 use crate::shard::report::{Inquiry, ReportScope, ShardReport};
 
 /// Time after which a shard that has not replied is considered not live.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause before a full mailbox is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
@@ -34,10 +34,10 @@ pub(super) struct Answers {
 
 /// Requests a report from every shard.
 pub(super) fn inspect(view: &NodeView, scope: &ReportScope) -> Answers {
-    let deadline = Instant::now() + ANSWER_DEADLINE;
+    let deadline = Instant::now() + REPLY_TIMEOUT;
     let (answer, answers) = mpsc::channel();
     for shard in &view.shards {
-        post(shard, Mail::Inspect(Inquiry { scope: scope.clone(), answer: answer.clone() }), deadline);
+        post(shard, MailboxItem::Inspect(Inquiry { scope: scope.clone(), answer: answer.clone() }), deadline);
     }
     drop(answer);
     let mut reports = BTreeMap::new();
@@ -61,16 +61,16 @@ pub(super) fn watermarks_elsewhere(
 ) -> Vec<Option<KafkaOffset>> {
     let is_worth_it = !partitions.is_empty() && !answers.silent.contains(&ShardId(0));
     let Some(shard) = view.shards.first().filter(|_| is_worth_it) else { return Vec::new() };
-    let deadline = Instant::now() + ANSWER_DEADLINE;
+    let deadline = Instant::now() + REPLY_TIMEOUT;
     let (answer, reply) = mpsc::channel();
-    post(shard, Mail::Ask(Request::Watermarks(partitions), answer), deadline);
+    post(shard, MailboxItem::Ask(Request::Watermarks(partitions), answer), deadline);
     match reply.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
         Ok(Reply::Watermarks(found)) => found,
         _ => Vec::new(),
     }
 }
 
-fn post(shard: &Sender<Mail>, mut mail: Mail, deadline: Instant) {
+fn post(shard: &Sender<MailboxItem>, mut mail: MailboxItem, deadline: Instant) {
     while let Err(Full(back)) = shard.try_send(mail) {
         if Instant::now() >= deadline || shard.is_closed() {
             return;

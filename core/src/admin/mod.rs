@@ -60,7 +60,7 @@ pub use self::protection::Protection;
 use self::request::{Get, Response};
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
-use crate::runtime::pump::Mail;
+use crate::runtime::pump::MailboxItem;
 
 /// Maximum size of a request head (the request line and the headers), in bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
@@ -81,7 +81,7 @@ pub struct NodeView {
     /// Name and address of each Kafka listener.
     pub listeners: Vec<(String, SocketAddr)>,
     /// The mailbox of every shard, in order.
-    pub shards: Vec<Sender<Mail>>,
+    pub shards: Vec<Sender<MailboxItem>>,
     /// The counters of every shard, in order.
     pub metrics: Vec<Arc<ShardMetrics>>,
     /// The published metadata.
@@ -135,7 +135,7 @@ impl Site for State {
         self.protection.identity.as_ref().map(|identity| identity.load().config.clone())
     }
 
-    fn shook_hands(&self, succeeded: bool) {
+    fn handshake_finished(&self, succeeded: bool) {
         self.protection.security.audit.counts.admin.count(succeeded);
     }
 

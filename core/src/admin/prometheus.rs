@@ -173,7 +173,7 @@ fn by_cause(families: &mut Families, view: &NodeView, set: impl Fn(&mut Families
 }
 
 /// Adds one sample per shard from the shard's report.
-pub(super) fn by_answer(families: &mut Families, answers: &Answers, value: impl Fn(&Totals) -> u64) {
+pub(super) fn by_shard_report(families: &mut Families, answers: &Answers, value: impl Fn(&Totals) -> u64) {
     for report in &answers.reports {
         families.set(label("shard", report.shard.0), value(&report.totals));
     }
@@ -194,11 +194,11 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
     );
     seconds_by_shard(families, view, |metrics| &metrics.busy_us);
     families.gauge("chronik_shard_leaders", "Partitions that the shard leads.");
-    by_answer(families, answers, |totals| totals.leaders as u64);
+    by_shard_report(families, answers, |totals| totals.leaders as u64);
     families.gauge("chronik_shard_partitions", "Partition replicas on the shard.");
-    by_answer(families, answers, |totals| totals.partitions as u64);
+    by_shard_report(families, answers, |totals| totals.partitions as u64);
     families.gauge("chronik_shard_size_bytes", "Size of the partition logs of all replicas on the shard.");
-    by_answer(families, answers, |totals| totals.log_bytes);
+    by_shard_report(families, answers, |totals| totals.log_bytes);
     families.counter(
         "chronik_shard_mail_total",
         "Message batches sent to other shards of this node. A request that arrives on the shard that owns \
@@ -234,24 +234,24 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
         "chronik_tail_bytes",
         "Bytes of partition log entries in memory: not yet written to files, or cached for consumers.",
     );
-    by_answer(families, answers, |totals| totals.tail_bytes);
+    by_shard_report(families, answers, |totals| totals.tail_bytes);
     families.gauge(
         "chronik_produce_waiting",
         "Produce requests (counted per shard) waiting for their batches to become durable.",
     );
-    by_answer(families, answers, |totals| totals.produces as u64);
+    by_shard_report(families, answers, |totals| totals.produces as u64);
     families.gauge(
         "chronik_produce_stalled",
         "Produce requests (counted per shard) waiting for free memory or WAL space.",
     );
-    by_answer(families, answers, |totals| totals.stalled as u64);
+    by_shard_report(families, answers, |totals| totals.stalled as u64);
     families.gauge("chronik_fetch_waiting", "Fetch requests waiting for records or for a file read.");
-    by_answer(families, answers, |totals| totals.fetches as u64);
+    by_shard_report(families, answers, |totals| totals.fetches as u64);
     families.gauge(
         "chronik_file_jobs",
         "File operations that are queued for helper threads or are running on them.",
     );
-    by_answer(families, answers, |totals| totals.jobs as u64);
+    by_shard_report(families, answers, |totals| totals.jobs as u64);
 }
 
 fn wal(families: &mut Families, view: &NodeView, answers: &Answers) {
@@ -267,9 +267,9 @@ fn wal(families: &mut Families, view: &NodeView, answers: &Answers) {
     );
     by_shard(families, view, |metrics| &metrics.file_bytes);
     families.gauge("chronik_wal_used_bytes", "Bytes of the WAL that a restart would read.");
-    by_answer(families, answers, |totals| totals.wal_used_bytes);
+    by_shard_report(families, answers, |totals| totals.wal_used_bytes);
     families.gauge("chronik_wal_pending_bytes", "Bytes waiting for the next WAL write.");
-    by_answer(families, answers, |totals| totals.wal_pending_bytes);
+    by_shard_report(families, answers, |totals| totals.wal_pending_bytes);
 }
 
 fn compaction(families: &mut Families, view: &NodeView) {

@@ -8,7 +8,7 @@ use chronik_raft::driver::DriverCounters;
 use super::NodeView;
 use super::collector::Families;
 use super::inspect::Answers;
-use super::prometheus::{Figure, by_answer, by_shard, label};
+use super::prometheus::{Figure, by_shard, by_shard_report, label};
 use crate::shard::report::{IncomingReport, LinkReport};
 
 type CountOf = fn(&DriverCounters) -> u64;
@@ -39,7 +39,7 @@ pub(super) fn raft(families: &mut Families, view: &NodeView, answers: &Answers) 
     ];
     for (name, help, counter) in counters {
         families.counter(name, help);
-        by_answer(families, answers, |totals| counter(&totals.raft));
+        by_shard_report(families, answers, |totals| counter(&totals.raft));
     }
     families.counter(
         "chronik_catch_up_bytes_total",

@@ -16,7 +16,7 @@ use crate::metrics::ShardMetrics;
 use crate::shard::report::{GroupPage, PartitionPage, PartitionReport, ReportScope, ShardReport};
 
 /// Default number of rows per page.
-const PAGE_ROWS_USUAL: usize = 100;
+const PAGE_ROWS_DEFAULT: usize = 100;
 
 /// Maximum number of rows per page.
 const PAGE_ROWS_MAX: usize = 1_000;
@@ -123,7 +123,7 @@ fn shard(number: usize, metrics: &ShardMetrics, answers: &Answers) -> Value {
 
 /// Returns the request's `limit` parameter, or the default.
 pub(super) fn limit(get: &Get) -> Result<usize, Response> {
-    let Some(text) = get.parameter("limit") else { return Ok(PAGE_ROWS_USUAL) };
+    let Some(text) = get.parameter("limit") else { return Ok(PAGE_ROWS_DEFAULT) };
     let limit = text.parse().ok().filter(|limit| (1..=PAGE_ROWS_MAX).contains(limit));
     limit.ok_or_else(|| Response::error(400, &format!("limit must be a number from 1 to {PAGE_ROWS_MAX}")))
 }

@@ -14,7 +14,7 @@ use super::*;
 use crate::config::endpoint::Endpoint;
 use crate::config::layers::ConfigMap;
 use crate::coordinator::transaction::{
-    ProducerEpoch, State as TransactionState, TopicPartition, TransactionFigures, TransactionView,
+    ProducerEpoch, State as TransactionState, TopicPartition, TransactionStats, TransactionView,
 };
 use crate::metadata::command::Command;
 use crate::metadata::snapshot::SnapshotBuilder;
@@ -32,7 +32,7 @@ type Report = Box<dyn Fn(&ReportScope) -> ShardReport + Send>;
 /// A serving node whose shards return scripted reports. A shard without a report does not reply.
 struct World {
     state: Arc<State>,
-    silent: Vec<Unbound<Mail>>,
+    silent: Vec<Unbound<MailboxItem>>,
     done: Arc<AtomicBool>,
 }
 
@@ -58,7 +58,7 @@ impl World {
         let mut senders = Vec::new();
         let metrics = shards.iter().map(|_| Arc::default()).collect();
         for report in shards {
-            let (sender, inbox) = mailbox::<Mail>(8).unwrap();
+            let (sender, inbox) = mailbox::<MailboxItem>(8).unwrap();
             senders.push(sender);
             match report {
                 Some(report) => play(inbox, report, done.clone()),
@@ -97,11 +97,11 @@ fn nobody() -> Visitor {
     Visitor { address: IpAddr::from([127, 0, 0, 1]), certificates: None }
 }
 
-fn play(inbox: Unbound<Mail>, report: Report, done: Arc<AtomicBool>) {
+fn play(inbox: Unbound<MailboxItem>, report: Report, done: Arc<AtomicBool>) {
     thread::spawn(move || {
         while !done.load(Ordering::Acquire) {
             match inbox.try_recv() {
-                Some(Mail::Inspect(inquiry)) => {
+                Some(MailboxItem::Inspect(inquiry)) => {
                     let _ = inquiry.answer.send(report(&inquiry.scope));
                 }
                 Some(other) => panic!("the endpoint sent {other:?}"),
@@ -298,7 +298,7 @@ fn transactions_are_listed_page_by_page_and_counted() {
                 let after = ids.iter().filter(|id| page.after.as_deref().is_none_or(|after| **id > after));
                 after.take(page.limit)
             });
-            let figures = TransactionFigures { open: ids.len(), oldest_ms: 1_500, committed: 5, aborted: 1 };
+            let figures = TransactionStats { open: ids.len(), oldest_ms: 1_500, committed: 5, aborted: 1 };
             let totals = Totals { transactions: figures, open_in_partitions: 2, ..Totals::default() };
             ShardReport { transactions: page.map(view).collect(), totals, ..empty(shard) }
         }))
@@ -387,8 +387,8 @@ fn unresponsive_shard_fails_liveness_after_a_second() {
 #[test]
 fn full_mailbox_does_not_block_the_endpoint() {
     let world = World::new(vec![None], true);
-    let (sender, _inbox) = mailbox::<Mail>(1).unwrap();
-    sender.try_send(Mail::Stop).unwrap();
+    let (sender, _inbox) = mailbox::<MailboxItem>(1).unwrap();
+    sender.try_send(MailboxItem::Stop).unwrap();
     let view = world.state.view.get().unwrap();
     let view = NodeView {
         shards: vec![sender],

@@ -7,7 +7,7 @@ use super::inspect::{Answers, inspect};
 use super::prometheus::label;
 use super::request::{Get, Response};
 use super::{NodeView, status};
-use crate::coordinator::transaction::{TopicPartition, TransactionFigures, TransactionView};
+use crate::coordinator::transaction::{TopicPartition, TransactionStats, TransactionView};
 use crate::shard::report::{ReportScope, TransactionPage};
 
 /// `/v1/transactions`: paginated by transactional id; `after` is a transactional id.
@@ -40,7 +40,7 @@ fn transaction(row: &TransactionView) -> Value {
 /// Adds the transaction series.
 pub(super) fn metrics(families: &mut Families, answers: &Answers) {
     let totals = || answers.reports.iter().map(|report| &report.totals);
-    let all = totals().fold(TransactionFigures::default(), |all, totals| all.and(totals.transactions));
+    let all = totals().fold(TransactionStats::default(), |all, totals| all.and(totals.transactions));
     families
         .gauge("chronik_transactions_open", "Open transactions that this node coordinates.")
         .set(vec![], all.open);

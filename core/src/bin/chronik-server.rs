@@ -19,7 +19,7 @@ use chronik_wal::records::Detail;
 use tracing_subscriber::EnvFilter;
 
 fn main() -> ExitCode {
-    panics::end_the_process();
+    panics::abort_on_panic();
     let cli = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let outcome = match cli.command.unwrap_or_else(|| Command::Start(Box::default())) {
         Command::Start(args) => start(&args),

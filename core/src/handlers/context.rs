@@ -13,8 +13,8 @@ use chronik_net::rt::clock;
 use chronik_wal::types::{RaftGroupId, ShardId};
 
 use super::affinity::{self, Affinity};
-use super::authorization::topic_rights::TopicRights;
-use super::data::fetch_session::{PartitionKey, SessionCache, SessionParcel, TopicKey};
+use super::authorization::topic_rights::TopicPermissionCache;
+use super::data::fetch_session::{MovedSession, PartitionKey, SessionCache, TopicKey};
 use super::groups::modern::sessions::{ShareSessions, UsedSessions};
 use crate::metadata::names::is_internal;
 use crate::metadata::snapshot::{Snapshot, TopicView};
@@ -108,13 +108,13 @@ pub struct Connection {
     /// Client software name and version (ApiVersions v3 and later).
     pub software: String,
     /// Cached topic permissions.
-    pub rights: TopicRights,
+    pub rights: TopicPermissionCache,
     /// Whether the client is known to write correct batch headers.
     pub trust: HeaderTrust,
     /// Id of the client's fetch session; 0 for none.
     pub session_id: i32,
     /// Holds the fetch session while the connection moves to another shard.
-    pub(super) session: Option<SessionParcel>,
+    pub(super) session: Option<MovedSession>,
     /// The client's share sessions.
     pub share_sessions: UsedSessions,
     /// The client's quotas.
@@ -139,7 +139,7 @@ impl Connection {
             visit: security.audit.counts.visit(&info.listener),
             client: Client::new(security.gate(&info.listener).cloned()),
             software: String::new(),
-            rights: TopicRights::default(),
+            rights: TopicPermissionCache::default(),
             trust: HeaderTrust::Claimed,
             session_id: 0,
             session: None,

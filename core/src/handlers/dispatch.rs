@@ -18,7 +18,7 @@ use chronik_net::codec::{
     RequestHeader, Response, ResponseFrame, StrBytes, SupportedFeature, decode_request, encode_response,
 };
 
-use super::authorization::{self, Judged};
+use super::authorization::{self, AuthorizationResult};
 use super::cluster::{changes, metadata_changes};
 use super::context::{Connection, HandlerContext};
 use super::data::{fetch, log_dirs, offsets, produce, producers};
@@ -224,10 +224,10 @@ fn slow(
     let access = connection.access(context, header.api.name());
     let judged = authorization::judge(&access, &context.router.snapshot(), header.api_version, request);
     let (request, refused) = match judged {
-        Judged::Allowed(request) => (request, None),
-        Judged::Partly(request, refused) => (request, Some(refused)),
-        Judged::Refused(Some(response)) => return now(&header, response),
-        Judged::Refused(None) => return Box::pin(std::future::ready(Outcome::Close)),
+        AuthorizationResult::Allowed(request) => (request, None),
+        AuthorizationResult::Partly(request, refused) => (request, Some(refused)),
+        AuthorizationResult::Refused(Some(response)) => return now(&header, response),
+        AuthorizationResult::Refused(None) => return Box::pin(std::future::ready(Outcome::Close)),
     };
     let change = changes::Asked::new(connection, &request);
     let caller = groups::Caller::new(&header, connection);
@@ -320,7 +320,7 @@ fn now(header: &RequestHeader, response: Response) -> Later {
 /// `is_orphaned` means that one of the partitions has had no known leader on this node for some time, so this
 /// node may be cut off from the cluster. Clients request metadata from nodes that they are already connected
 /// to, so the client would keep asking this node. Closing the connection makes the client ask another node.
-pub fn frame_or_leave(encoded: Result<ResponseFrame, EncodeError>, is_orphaned: bool) -> Outcome {
+pub fn frame_or_close(encoded: Result<ResponseFrame, EncodeError>, is_orphaned: bool) -> Outcome {
     match frame(encoded) {
         outcome if is_orphaned => outcome.then_close(
             "this node knows no leader for a requested partition; the client should ask another node",

@@ -40,7 +40,7 @@ use crate::security::access::Access;
 /// Kafka's error code for success.
 pub const NONE: i16 = 0;
 /// Value of an authorized-operations field when the client did not request it.
-pub const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
+pub const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// Broker ids of a partition's replicas. Up to four ids fit without an allocation.
 pub type NodeIds = SmallVec<[i32; 4]>;
@@ -107,7 +107,7 @@ impl PartitionRow {
 #[must_use]
 pub fn cluster_operations(access: &Access, is_asked: bool) -> i32 {
     if !is_asked {
-        OPERATIONS_NOT_ASKED
+        AUTHORIZED_OPERATIONS_OMITTED
     } else if access.sees(Operation::Describe, ResourceType::Cluster, CLUSTER_NAME) {
         access.operations(ResourceType::Cluster, CLUSTER_NAME)
     } else {

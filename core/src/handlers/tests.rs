@@ -25,7 +25,7 @@ use super::*;
 use crate::config::endpoint::Endpoint;
 use crate::config::layers::ConfigMap;
 use crate::coordinator::partition_for_group;
-use crate::metadata::command::{Command, ConfigScope, PartitionPlacement, Replica};
+use crate::metadata::command::{Command, ConfigScope, PartitionAssignment, Replica};
 use crate::metadata::snapshot::SnapshotBuilder;
 use crate::metadata::state::MetadataState;
 
@@ -80,7 +80,7 @@ impl World {
             node: NodeId(node),
             peer: PeerId(peer.0 + number * 3 + u64::try_from(node).unwrap()),
         };
-        let placement = |number| PartitionPlacement {
+        let placement = |number| PartitionAssignment {
             group: RaftGroupId(group.0 + number),
             replicas: (1..=3).map(|node| replica(number, node)).collect(),
             first_leader: None,

@@ -25,7 +25,7 @@ enum Overwrites {
     /// In place.
     InPlace,
     /// In place, for files created in a directory with the `C` attribute (`chattr +C`).
-    InPlaceIfAsked,
+    InPlaceWithAttribute,
     /// Always copy-on-write. Contains the file system's name.
     Elsewhere(&'static str),
 }
@@ -33,7 +33,7 @@ enum Overwrites {
 /// Classifies a file system by its `statfs` type number.
 fn overwrites(file_system: FsWord) -> Overwrites {
     match file_system {
-        BTRFS => Overwrites::InPlaceIfAsked,
+        BTRFS => Overwrites::InPlaceWithAttribute,
         ZFS => Overwrites::Elsewhere("ZFS"),
         BCACHEFS => Overwrites::Elsewhere("bcachefs"),
         _ => Overwrites::InPlace,
@@ -50,10 +50,10 @@ pub(super) fn prepare(data_dir: &Path) -> io::Result<()> {
     let why = match overwrites(file_system) {
         Overwrites::InPlace => return Ok(()),
         Overwrites::Elsewhere(name) => format!("the file system is {name}"),
-        Overwrites::InPlaceIfAsked => {
+        Overwrites::InPlaceWithAttribute => {
             let log = data_dir.join("wal");
             create_dirs_durably(&OsDisk, &log)?;
-            match ask_in_place(&log) {
+            match disable_copy_on_write(&log) {
                 Ok(true) => return Ok(()),
                 Ok(false) => {
                     "the file system is btrfs and the WAL was created without `chattr +C`".to_owned()
@@ -79,7 +79,7 @@ pub(super) fn writes_in_place(path: &Path) -> bool {
 /// Returns whether large batches can be written directly to partition files (core/docs/large-batches.md).
 /// This requires in-place overwrites of allocated blocks and `O_DIRECT`. `known` is the path of any existing
 /// file in the data directory.
-pub(super) fn takes_placed_batches(known: &Path) -> bool {
+pub(super) fn supports_direct_writes(known: &Path) -> bool {
     writes_in_place(known)
         && rustix::fs::open(known, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).is_ok()
 }
@@ -87,7 +87,7 @@ pub(super) fn takes_placed_batches(known: &Path) -> bool {
 /// Sets the `C` attribute on the WAL directory and its per-shard directories, so that new files inherit it.
 /// Returns false if a directory without the attribute already has files, because those keep their old
 /// attributes.
-fn ask_in_place(log: &Path) -> io::Result<bool> {
+fn disable_copy_on_write(log: &Path) -> io::Result<bool> {
     let mut all_new = true;
     let shards = OsDisk.list_dir(log)?.into_iter().filter(|entry| entry.is_dir);
     let directories: Vec<PathBuf> = shards.map(|entry| log.join(entry.name)).collect();
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn classifies_file_systems_by_how_they_overwrite() {
-        assert_eq!(overwrites(0x9123_683E), Overwrites::InPlaceIfAsked);
+        assert_eq!(overwrites(0x9123_683E), Overwrites::InPlaceWithAttribute);
         assert_eq!(overwrites(0x2FC1_2FC1), Overwrites::Elsewhere("ZFS"));
         assert_eq!(overwrites(0xEF53), Overwrites::InPlace, "ext4");
         assert_eq!(overwrites(0x5846_5342), Overwrites::InPlace, "xfs");

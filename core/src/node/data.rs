@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chronik_wal::disk::{Disk, Patient};
+use chronik_wal::disk::{Disk, RetryOnEmfile};
 use chronik_wal::identity::Identity;
 use chronik_wal::partition::{FileCache, sweep};
 use chronik_wal::recovery::Recovered;
@@ -20,13 +20,13 @@ use rand::rngs::SmallRng;
 
 use super::start::StartError;
 use crate::config::server::Peer;
-use crate::metadata::recency::Recency;
+use crate::metadata::recency::Freshness;
 use crate::metadata::security::PasswordChange;
 use crate::metadata::snapshot::{Snapshot, SnapshotBuilder};
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
 use crate::shard::controller::ControllerHost;
-use crate::shard::open::{MetadataLog, MetadataPart, OpenError, ShardSeed, recover_wal};
+use crate::shard::open::{MetadataLog, MetadataPart, OpenError, ShardParams, recover_wal};
 use crate::shard::replication::Budgets;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 use crate::shard::{Shard, ShardLimits};
@@ -52,7 +52,7 @@ pub struct DataSetup {
     pub first_users: Vec<PasswordChange>,
     /// Tracks how recently this node confirmed that its metadata is current, which limits how long it may
     /// authorize clients with stale ACLs. Shard 0 updates it.
-    pub recency: Arc<Recency>,
+    pub recency: Arc<Freshness>,
     /// Cache of open partition files.
     pub files: Arc<FileCache>,
     /// Number of WALs to recover in parallel.
@@ -66,7 +66,7 @@ pub struct DataSetup {
 /// A shard that is about to start: its startup parameters and its recovered state.
 pub struct ShardStart {
     /// The shard's startup parameters.
-    pub seed: ShardSeed,
+    pub seed: ShardParams,
     /// The state recovered from the shard's WAL.
     pub recovered: Recovered,
     /// The initial metadata snapshot.
@@ -84,7 +84,7 @@ impl ShardStart {
     /// If the disk fails or the state of a Raft group is inconsistent.
     pub fn open(self, disk: &dyn Disk) -> Result<Shard, OpenError> {
         // Running out of file descriptors must not be mistaken for corruption.
-        let disk = &Patient(disk);
+        let disk = &RetryOnEmfile(disk);
         let mut shard = Shard::open(disk, &self.seed, self.recovered, self.snapshot, self.metadata)?;
         shard.begin_cluster(&self.peers)?;
         Ok(shard)
@@ -96,7 +96,7 @@ impl ShardStart {
 /// # Errors
 /// On corruption or an I/O error. No data is lost, and the next start retries.
 pub fn fit_shards(disk: &dyn Disk, setup: &DataSetup, identity: Identity) -> Result<Identity, StartError> {
-    Ok(reshard(&Patient(disk), &setup.data_dir, identity, setup.shards, &setup.wal)?)
+    Ok(reshard(&RetryOnEmfile(disk), &setup.data_dir, identity, setup.shards, &setup.wal)?)
 }
 
 /// Recovers the WALs and the metadata log, and cleans up the data directory. `own` is this node's broker
@@ -110,7 +110,7 @@ pub fn open_shards(
     identity: &Identity,
     own: Broker,
 ) -> Result<Vec<ShardStart>, StartError> {
-    let disk = &Patient(disk);
+    let disk = &RetryOnEmfile(disk);
     super::outdated::check(disk, &setup.data_dir)?;
     let seeds = seeds(setup, identity);
     let mut recovered = recover_wals(disk, &seeds, setup.recovery_threads)?;
@@ -151,7 +151,7 @@ pub fn open_shards(
 }
 
 /// Recovers the WALs of all shards, `threads` at a time, and returns the results in shard order.
-fn recover_wals(disk: &dyn Disk, seeds: &[ShardSeed], threads: usize) -> Result<Vec<Recovered>, OpenError> {
+fn recover_wals(disk: &dyn Disk, seeds: &[ShardParams], threads: usize) -> Result<Vec<Recovered>, OpenError> {
     if threads <= 1 || seeds.len() == 1 {
         return seeds.iter().map(|seed| recover_wal(disk, seed)).collect();
     }
@@ -169,11 +169,11 @@ fn recover_wals(disk: &dyn Disk, seeds: &[ShardSeed], threads: usize) -> Result<
     Ok(recovered)
 }
 
-fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardSeed> {
+fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardParams> {
     let budgets = Arc::new(Budgets::default());
     let seed = |number: u16| {
         let shard = ShardId(number);
-        ShardSeed {
+        ShardParams {
             node: setup.node,
             shard,
             shard_count: identity.shards,

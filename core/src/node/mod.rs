@@ -38,14 +38,14 @@ use chronik_net::rt::mailbox::{Sender, Unbound, mailbox};
 use chronik_net::rt::signal;
 use chronik_wal::write_cache::remove_cache;
 
-use self::opening::{Doors, Notices};
+use self::opening::{ClientPorts, Notices};
 use self::shard_task::ShardTask;
 use self::start::{Opened, StartError};
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
 use crate::handlers::context::Connection;
 use crate::runtime::links::Notice;
-use crate::runtime::pump::{Mail, Remaining};
+use crate::runtime::pump::{MailboxItem, Remaining};
 use crate::security::arrivals::ArrivalRates;
 
 /// Maximum number of cross-shard messages in a shard's mailbox. Senders queue any excess in order.
@@ -102,7 +102,8 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     let (notice_sender, notices) = mpsc::channel();
     let mut inboxes = Vec::with_capacity(shard_count);
     for _ in 0..shard_count {
-        let (mail_sender, mail_inbox) = mailbox::<Mail>(MAILBOX_CAPACITY).map_err(StartError::Mailbox)?;
+        let (mail_sender, mail_inbox) =
+            mailbox::<MailboxItem>(MAILBOX_CAPACITY).map_err(StartError::Mailbox)?;
         let (socket_sender, socket_inbox) =
             mailbox::<Accepted>(SOCKETS_CAPACITY).map_err(StartError::Mailbox)?;
         mail.push(mail_sender);
@@ -178,7 +179,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
 
     let recency = security.recency.clone();
     let arrivals = Box::new(ArrivalRates::new(published.clone(), security));
-    let doors = Doors { ports: listeners, sockets, limits, arrivals, stats, recency };
+    let doors = ClientPorts { ports: listeners, sockets, limits, arrivals, stats, recency };
     let mut notices =
         Notices { identity, network: network.as_deref(), disk: &*disk, config, keepers, inbox: notices };
     let mut acceptor = None;
@@ -231,9 +232,9 @@ fn ways(shard_count: usize) -> Result<(Ways<Connection>, Vec<MovedInbox>), Start
     Ok(mailboxes.into_iter().map(|(sender, inbox)| (sender, Some(inbox))).unzip())
 }
 
-fn stop_shard(mail: &Sender<Mail>) {
+fn stop_shard(mail: &Sender<MailboxItem>) {
     // A full mailbox drains within one or two shard steps.
-    while let Err(chronik_net::rt::mailbox::Full(_)) = mail.try_send(Mail::Stop) {
+    while let Err(chronik_net::rt::mailbox::Full(_)) = mail.try_send(MailboxItem::Stop) {
         std::thread::yield_now();
     }
 }

@@ -16,10 +16,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use chronik_net::acceptor::{Accepted, Acceptor, AcceptorStats, Arrivals, ConnectionLimits, ReservedPort};
+use chronik_net::acceptor::{
+    Accepted, Acceptor, AcceptorStats, ConnectionLimits, ConnectionRateLimiter, ReservedPort,
+};
 use chronik_net::rt::clock;
 use chronik_net::rt::mailbox::Sender;
-use chronik_wal::disk::{Disk, Patient};
+use chronik_wal::disk::{Disk, RetryOnEmfile};
 use chronik_wal::identity::Identity;
 use chronik_wal::types::NodeId;
 use uuid::Uuid;
@@ -27,12 +29,12 @@ use uuid::Uuid;
 use super::memory::Trimmer;
 use super::start::StartError;
 use crate::config::server::ServerConfig;
-use crate::metadata::recency::Recency;
+use crate::metadata::recency::Freshness;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::runtime::links::Notice;
 use crate::runtime::links::PeerNetwork;
-use crate::security::keepers::Keepers;
+use crate::security::keepers::CertificateReloaders;
 
 /// Maximum time that a new node waits for its configured peers to register too, so that its first client sees
 /// all of them. The wait is bounded because a peer that helped form the cluster may go down immediately
@@ -49,7 +51,7 @@ const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
 const TRIM_CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// Initial and maximum interval between polls of the metadata.
-const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+const METADATA_POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
 /// Handles the notices sent to the main thread: stop and reload signals, and the cluster id. Once the cluster
 /// id is committed, it is written to `meta.properties`, so that the data can never be used in another
@@ -63,12 +65,12 @@ pub(super) struct Notices<'a> {
     pub(super) network: Option<&'a PeerNetwork>,
     pub(super) disk: &'a dyn Disk,
     pub(super) config: &'a ServerConfig,
-    pub(super) keepers: Keepers,
+    pub(super) keepers: CertificateReloaders,
     pub(super) inbox: mpsc::Receiver<Notice>,
 }
 
 /// The name of the signal that requested the shutdown.
-pub(super) type AskedBy = &'static str;
+pub(super) type StopSignal = &'static str;
 
 impl Notices<'_> {
     /// Waits until this incarnation of the node is registered in a formed cluster. At that point the node has
@@ -77,7 +79,7 @@ impl Notices<'_> {
         &mut self,
         published: &ArcSwap<Snapshot>,
         incarnation: Uuid,
-    ) -> Result<Option<AskedBy>, StartError> {
+    ) -> Result<Option<StopSignal>, StartError> {
         let node = self.config.node_id;
         let is_fresh = self.identity.cluster_id.is_none();
         let is_registered = |snapshot: &Snapshot| {
@@ -100,13 +102,13 @@ impl Notices<'_> {
     }
 
     /// Handles notices until `holds` returns true. Returns the signal's name if a stop signal arrives first.
-    fn until(&mut self, holds: impl Fn() -> bool) -> Result<Option<AskedBy>, StartError> {
+    fn until(&mut self, holds: impl Fn() -> bool) -> Result<Option<StopSignal>, StartError> {
         let begun = Instant::now();
         while !holds() {
-            let (shortest, longest) = LOOK_EVERY;
+            let (shortest, longest) = METADATA_POLL_INTERVAL;
             match self.inbox.recv_timeout((begun.elapsed() / 32).clamp(shortest, longest)) {
                 Ok(Notice::Cluster(id)) => self.note(&id)?,
-                Ok(Notice::Reload) => self.look_at_certificates(true),
+                Ok(Notice::Reload) => self.reload_certificates(true),
                 Ok(Notice::Stop(name)) => return Ok(Some(name)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(Some("nobody")),
@@ -120,12 +122,12 @@ impl Notices<'_> {
         &mut self,
         published: &ArcSwap<Snapshot>,
         metrics: &[Arc<ShardMetrics>],
-    ) -> Result<AskedBy, StartError> {
+    ) -> Result<StopSignal, StartError> {
         let (mut trimmer, mut certificates_at) = (Trimmer::new(), Instant::now());
         loop {
             match self.inbox.recv_timeout(TRIM_CHECK_EVERY) {
                 Ok(Notice::Cluster(id)) => self.note(&id)?,
-                Ok(Notice::Reload) => self.look_at_certificates(true),
+                Ok(Notice::Reload) => self.reload_certificates(true),
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
                     let connections = metrics.iter().map(|shard| shard.connections.get()).sum();
@@ -134,7 +136,7 @@ impl Notices<'_> {
                     trimmer.check(connections, partitions);
                     if certificates_at.elapsed() >= CERTIFICATES_EVERY {
                         certificates_at = Instant::now();
-                        self.look_at_certificates(false);
+                        self.reload_certificates(false);
                     }
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok("nobody"),
@@ -142,9 +144,9 @@ impl Notices<'_> {
         }
     }
 
-    /// Reloads the certificates that have changed, or all of them if `by_hand` is set.
-    fn look_at_certificates(&mut self, by_hand: bool) {
-        self.keepers.look(by_hand);
+    /// Reloads the certificates that have changed, or all of them if `is_forced` is set.
+    fn reload_certificates(&mut self, is_forced: bool) {
+        self.keepers.look(is_forced);
         if let (Some(network), Some(tls)) = (self.network, self.keepers.links()) {
             network.renew(tls);
         }
@@ -154,7 +156,7 @@ impl Notices<'_> {
         if self.identity.cluster_id.as_deref() != Some(id) {
             self.identity.check_cluster(&self.config.data_dir, id)?;
             self.identity.cluster_id = Some(id.to_owned());
-            self.identity.store(&Patient(self.disk), &self.config.data_dir)?;
+            self.identity.store(&RetryOnEmfile(self.disk), &self.config.data_dir)?;
             tracing::info!(cluster = id, "this node belongs to the cluster");
         }
         // ORDER: the cluster id must be durable before it is sent to other nodes.
@@ -166,16 +168,16 @@ impl Notices<'_> {
 }
 
 /// The client ports, and everything needed to serve them.
-pub(super) struct Doors {
+pub(super) struct ClientPorts {
     pub(super) ports: Vec<ReservedPort>,
     pub(super) sockets: Vec<Sender<Accepted>>,
     pub(super) limits: ConnectionLimits,
-    pub(super) arrivals: Box<dyn Arrivals>,
+    pub(super) arrivals: Box<dyn ConnectionRateLimiter>,
     pub(super) stats: Arc<AcceptorStats>,
-    pub(super) recency: Arc<Recency>,
+    pub(super) recency: Arc<Freshness>,
 }
 
-impl Doors {
+impl ClientPorts {
     /// Starts accepting clients.
     pub(super) fn open(self, published: &ArcSwap<Snapshot>) -> Result<Acceptor, StartError> {
         let Self { ports, sockets, limits, arrivals, stats, recency } = self;
@@ -188,7 +190,7 @@ impl Doors {
 /// Waits up to `LEADERS_WAIT` until all partition leaders are known and the node has confirmed that its ACLs
 /// are current. The ports are already listening, so a client that connects immediately waits in the backlog
 /// instead of getting a retriable error.
-fn wait_for_leaders(published: &ArcSwap<Snapshot>, recency: &Recency) {
+fn wait_for_leaders(published: &ArcSwap<Snapshot>, recency: &Freshness) {
     let begun = Instant::now();
     let are_led = |snapshot: &Snapshot| {
         let mut partitions = snapshot.topics.values().flat_map(|topic| &topic.partitions);
@@ -198,6 +200,6 @@ fn wait_for_leaders(published: &ArcSwap<Snapshot>, recency: &Recency) {
     };
     // Corrupt partitions never get a leader, so the wait needs a timeout.
     while begun.elapsed() < LEADERS_WAIT && !are_led(&published.load()) {
-        std::thread::park_timeout(LOOK_EVERY.0);
+        std::thread::park_timeout(METADATA_POLL_INTERVAL.0);
     }
 }

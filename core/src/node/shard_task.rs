@@ -31,9 +31,9 @@ use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::runtime::links::Notice;
 use crate::runtime::links::{PeerNetwork, Peers};
-use crate::runtime::pump::{Mail, Pump, Remaining, take_mail};
+use crate::runtime::pump::{MailboxItem, Pump, Remaining, run_mailbox};
 use crate::runtime::router::Router;
-use crate::runtime::router::post_mail;
+use crate::runtime::router::flush_outgoing;
 use crate::security::NodeSecurity;
 use crate::security::passwords::PasswordThread;
 
@@ -49,14 +49,14 @@ const HELPER_QUEUE: usize = 512;
 const DRAIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Interval at which shutdown checks whether all shards have transferred their leaderships.
-const HANDOVER_LOOK: Duration = Duration::from_millis(5);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The inputs of one shard's thread.
 pub struct ShardTask {
     /// The shard's startup parameters and recovered state.
     pub start: ShardStart,
     /// The shard's mailbox for cross-shard messages.
-    pub mail: Unbound<Mail>,
+    pub mail: Unbound<MailboxItem>,
     /// Receiver for accepted client sockets.
     pub sockets: Unbound<Accepted>,
     /// Receiver for connections that move here from other shards; `None` on a node with one shard.
@@ -68,7 +68,7 @@ pub struct ShardTask {
     /// The share sessions of the node.
     pub share_sessions: Arc<ShareSessions>,
     /// Senders to the mailboxes of all shards, indexed by shard.
-    pub senders: Vec<Sender<Mail>>,
+    pub senders: Vec<Sender<MailboxItem>>,
     /// The published metadata.
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// The node's authentication and authorization state.
@@ -159,9 +159,9 @@ impl ShardTask {
             let sockets = sockets.bind().map_err(text)?;
             spawn(peers.clone().serve(sockets));
         }
-        spawn(take_mail(mailbox, router.clone(), peers.clone(), stop.clone()));
+        spawn(run_mailbox(mailbox, router.clone(), peers.clone(), stop.clone()));
         if router.has_other_shards() {
-            spawn(post_mail(router.clone()));
+            spawn(flush_outgoing(router.clone()));
         }
         spawn(connections.clone().serve(sockets));
         if let Some(moved) = moved {
@@ -174,7 +174,7 @@ impl ShardTask {
             // Keep serving clients until leadership has moved to other nodes. Clients then learn the new
             // leaders before their connections close.
             while leading.load(Ordering::Acquire) > 0 {
-                sleep(HANDOVER_LOOK).await;
+                sleep(HANDOVER_POLL_INTERVAL).await;
             }
             connections.drain(DRAIN_GRACE).await;
             drained.fetch_sub(1, Ordering::AcqRel);
@@ -182,7 +182,7 @@ impl ShardTask {
         // Sending cannot fail, because the main thread is blocked waiting for this message.
         let _ = ready.send(Ok(()));
         let mut pump = Pump::new(shard, router, peers, snapshot, helpers, disk.clone(), remaining);
-        pump.on_outdated = Box::new(move |evidence| end_outdated(&*disk, &seed.data_dir, evidence));
+        pump.on_outdated = Box::new(move |evidence| exit_outdated(&*disk, &seed.data_dir, evidence));
         pump.uses_dsync = uses_dsync;
         pump.run().await;
         Ok(())
@@ -190,7 +190,7 @@ impl ShardTask {
 }
 
 /// Marks the data directory as an outdated copy and exits the process. The last log line explains the fix.
-fn end_outdated(disk: &dyn Disk, data_dir: &Path, evidence: &str) -> ! {
+fn exit_outdated(disk: &dyn Disk, data_dir: &Path, evidence: &str) -> ! {
     if let Err(error) = outdated::mark(disk, data_dir) {
         tracing::error!(%error, "cannot mark the data directory as outdated; do not start the node on it again");
     }
@@ -204,7 +204,7 @@ fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-fn sessions(config: &BrokerConfig, seed: &crate::shard::open::ShardSeed) -> SessionCache {
+fn sessions(config: &BrokerConfig, seed: &crate::shard::open::ShardParams) -> SessionCache {
     let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
     let own = slots.div_ceil(usize::from(seed.shard_count).max(1));
     // Use the low half of the seed, so that session ids differ between restarts.

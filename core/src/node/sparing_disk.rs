@@ -4,7 +4,7 @@
 //!
 //! No shortage occurs as long as the descriptors in the node's budget (`descriptors.rs`) are available. Like
 //! the calls of every [`Disk`], these calls block. Calls that must not fail go through
-//! [`chronik_wal::disk::Patient`], which keeps retrying them.
+//! [`chronik_wal::disk::RetryOnEmfile`], which keeps retrying them.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use chronik_net::rt::seldom::Seldom;
+use chronik_net::rt::rate_limit::LogRateLimit;
 use chronik_wal::disk::{DirEntry, Disk, DiskFile, OpenMode, OsDisk, lacks_descriptor};
 use chronik_wal::partition::FileCache;
 
@@ -23,16 +23,16 @@ const WAIT: Duration = Duration::from_millis(20);
 const WAITS: usize = 10;
 
 /// The operating system's disk, with retries when file descriptors run out.
-pub struct SparingDisk {
+pub struct DescriptorRetryDisk {
     files: Arc<FileCache>,
-    warning: Seldom,
+    warning: LogRateLimit,
 }
 
-impl SparingDisk {
+impl DescriptorRetryDisk {
     /// Creates a disk that frees descriptors by closing idle files in `files`.
     #[must_use]
     pub fn new(files: Arc<FileCache>) -> Self {
-        Self { files, warning: Seldom::default() }
+        Self { files, warning: LogRateLimit::default() }
     }
 
     fn spare<T>(&self, path: &Path, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
@@ -55,7 +55,7 @@ impl SparingDisk {
     }
 }
 
-impl Disk for SparingDisk {
+impl Disk for DescriptorRetryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.spare(path, || OsDisk.open(path, mode))
     }

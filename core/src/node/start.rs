@@ -33,21 +33,21 @@ use super::descriptors::{Descriptors, TooFewDescriptors};
 use super::disk_budget;
 use super::memory::MemoryBudget;
 use super::outdated::Outdated;
-use super::sparing_disk::SparingDisk;
-use super::wal_place::{self, WalPlaceError};
+use super::sparing_disk::DescriptorRetryDisk;
+use super::wal_place::{self, WalLocationError};
 use crate::admin::{AdminEndpoint, Protection};
 use crate::config::endpoint::Endpoint;
 use crate::config::server::security::{LinksMode, SecurityConfig};
 use crate::config::server::{Listener, ServerConfig};
 use crate::metadata::first_users;
-use crate::metadata::recency::Recency;
+use crate::metadata::recency::Freshness;
 use crate::metadata::security::PasswordChange;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
 use crate::runtime::links::{self, PeerNetwork};
 use crate::security::NodeSecurity;
-use crate::security::keepers::{Keepers, SecurityError};
+use crate::security::keepers::{CertificateReloaders, SecurityError};
 use crate::shard::ShardLimits;
 use crate::shard::open::OpenError;
 
@@ -73,7 +73,7 @@ pub enum StartError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
-    WalPlace(#[from] WalPlaceError),
+    WalPlace(#[from] WalLocationError),
     #[error(transparent)]
     Outdated(#[from] Outdated),
     #[error(transparent)]
@@ -122,7 +122,7 @@ pub struct Opened {
     /// The node's authentication and authorization state.
     pub security: Arc<NodeSecurity>,
     /// The certificate reloaders.
-    pub keepers: Keepers,
+    pub keepers: CertificateReloaders,
     /// The shards.
     pub shards: Vec<ShardStart>,
     /// The Kafka ports. They are reserved against other processes, but not listening yet.
@@ -154,8 +154,8 @@ pub struct Opened {
 /// The first problem that prevents startup.
 pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let runtime = choose_runtime(config)?;
-    let (keepers, mut security) = Keepers::open(&config.security)?;
-    let recency = Arc::new(Recency::new(config.security.authorization.is_some()));
+    let (keepers, mut security) = CertificateReloaders::open(&config.security)?;
+    let recency = Arc::new(Freshness::new(config.security.authorization.is_some()));
     security.recency = recency.clone();
     security.audit.counts.name_listeners(config.listeners.keys());
     let security = Arc::new(security);
@@ -171,7 +171,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let raft = bind_raft(config)?;
     let protection = Protection::new(security.clone(), keepers.admin(), keepers.links_identity());
     let admin = open_admin(config, protection)?;
-    introduce(config, &listeners, raft.as_ref(), admin.address());
+    log_startup(config, &listeners, raft.as_ref(), admin.address());
     config.security.warnings.iter().chain(&open_directories).for_each(|warning| tracing::warn!("{warning}"));
     let signposts = Signposts::put_up(listeners.iter().map(ReservedPort::address), admin.address());
     let identity = open_identity(config, &OsDisk)?;
@@ -186,7 +186,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     descriptors.tell();
     let memory = MemoryBudget::choose(config.memory, shards);
     let files = Arc::new(FileCache::new(descriptors.files));
-    let disk: Arc<dyn Disk> = Arc::new(SparingDisk::new(files.clone()));
+    let disk: Arc<dyn Disk> = Arc::new(DescriptorRetryDisk::new(files.clone()));
     let first_users = first_users(&config.security)?;
     let setup = DataSetup { first_users, recency, ..setup(config, &identity, files, &memory) };
     let identity = data::fit_shards(&*disk, &setup, identity)?;
@@ -246,7 +246,7 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
     let loaded = Identity::load(disk, &config.data_dir, config.node_id)?;
     let is_new = loaded.is_none();
     let identity = loaded.unwrap_or_else(|| {
-        let shards = config.shards.unwrap_or_else(|| usual_shards(usable_cpu_count()));
+        let shards = config.shards.unwrap_or_else(|| default_shard_count(usable_cpu_count()));
         Identity::new(config.node_id, new_directory_id(), shards)
     });
     // ORDER: the identity must be durable before any data is written to the directory (core/docs/safety.md,
@@ -257,7 +257,7 @@ fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, Sta
 /// Returns the default shard count for a new data directory: one shard per core, except that a two-core
 /// machine gets a single shard. With two cores, kernel work and the helper threads already use one core. A
 /// second shard would gain nothing, and cross-shard messages would cost up to a third of the CPU.
-fn usual_shards(cores: usize) -> u16 {
+fn default_shard_count(cores: usize) -> u16 {
     if cores <= 2 { 1 } else { u16::try_from(cores.min(SHARDS_MAX)).unwrap_or(1) }
 }
 
@@ -300,7 +300,7 @@ fn setup(
 fn wal_config(config: &ServerConfig, identity: &Identity, shards: u16, memory: &MemoryBudget) -> WalConfig {
     let mut wal = WalConfig::new(&config.data_dir, identity.wal(ShardId(0)));
     disk_budget::fit_wal(&mut wal, disk_budget::size_bytes(identity.wal_root(&config.data_dir)), shards);
-    if !copy_on_write::takes_placed_batches(&identity_path(&config.data_dir)) {
+    if !copy_on_write::supports_direct_writes(&identity_path(&config.data_dir)) {
         wal.placed_bytes_min = usize::MAX;
     }
     // The write cache is a memory-mapped file. On a copy-on-write file system, writing to it while the disk
@@ -346,7 +346,7 @@ fn peer_network(
     PeerNetwork::new(incarnation, &ours, configured, snapshot, security, config.timing)
 }
 
-fn link_security(mode: LinksMode, keepers: &Keepers) -> LinkSecurity {
+fn link_security(mode: LinksMode, keepers: &CertificateReloaders) -> LinkSecurity {
     let mode = match mode {
         LinksMode::Plain => LinkMode::Plain,
         LinksMode::Accept => LinkMode::Accept,
@@ -365,7 +365,7 @@ fn open_admin(config: &ServerConfig, protection: Protection) -> Result<AdminEndp
 
 /// Writes the first lines of the server log: version, data directory and addresses. A startup failure before
 /// this point prints only its one-line error.
-fn introduce(
+fn log_startup(
     config: &ServerConfig,
     listeners: &[ReservedPort],
     raft: Option<&BoundListener>,
@@ -503,7 +503,7 @@ mod tests {
 
     #[test]
     fn default_is_one_shard_per_core_except_on_small_machines() {
-        let shards = [0, 1, 2, 3, 16, 5_000].map(super::usual_shards);
+        let shards = [0, 1, 2, 3, 16, 5_000].map(super::default_shard_count);
         assert_eq!(shards, [1, 1, 1, 3, 16, 256]);
     }
 }

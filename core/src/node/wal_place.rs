@@ -12,7 +12,7 @@ use chronik_wal::identity::{Identity, IdentityError};
 
 /// The reason why the configured WAL location cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum WalPlaceError {
+pub enum WalLocationError {
     /// The WAL is still in its previous location.
     #[error(
         "the write-ahead log of this node is in {0}, but wal_dir is set to {1}: move the log there (mv \
@@ -72,7 +72,7 @@ pub(super) fn settle(
     identity: Identity,
     is_new: bool,
     wanted: Option<&Path>,
-) -> Result<Identity, WalPlaceError> {
+) -> Result<Identity, WalLocationError> {
     let known = identity.wal_root(data_dir).to_owned();
     let wanted = wanted.unwrap_or(&known).to_owned();
     if known == wanted {
@@ -80,19 +80,19 @@ pub(super) fn settle(
             identity.store(disk, data_dir)?;
         } else if identity.wal_dir.is_some() && !has_log(disk, &known)? {
             // A missing WAL inside the data directory is detected by later checks.
-            return Err(WalPlaceError::Missing(known.join("wal")));
+            return Err(WalLocationError::Missing(known.join("wal")));
         }
         return Ok(identity);
     }
     match (has_log(disk, &known)?, has_log(disk, &wanted)?) {
-        (true, false) => return Err(WalPlaceError::NotMoved { from: known.join("wal"), to: wanted }),
+        (true, false) => return Err(WalLocationError::NotMoved { from: known.join("wal"), to: wanted }),
         (true, true) => {
-            return Err(WalPlaceError::Twice { from: known.join("wal"), to: wanted.join("wal") });
+            return Err(WalLocationError::Twice { from: known.join("wal"), to: wanted.join("wal") });
         }
         // ORDER: create the directory before recording its location, so that an interrupted first start does
         // not look like a lost WAL to the next start.
         (false, _) if is_new => begin(disk, &wanted)?,
-        (false, false) => return Err(WalPlaceError::Missing(wanted.join("wal"))),
+        (false, false) => return Err(WalLocationError::Missing(wanted.join("wal"))),
         (false, true) => sync(disk, &wanted).map_err(io_error(&wanted))?,
     }
     let wal_dir = (wanted != data_dir).then_some(wanted);
@@ -101,24 +101,24 @@ pub(super) fn settle(
     Ok(identity)
 }
 
-fn io_error(path: &Path) -> impl FnOnce(io::Error) -> WalPlaceError + '_ {
-    |source| WalPlaceError::Io { path: path.to_owned(), source }
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> WalLocationError + '_ {
+    |source| WalLocationError::Io { path: path.to_owned(), source }
 }
 
 /// Returns whether `root` contains a WAL. A `wal.new` directory also counts, because it is a complete WAL
 /// that resharding was about to rename to `wal`.
-fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, WalPlaceError> {
+fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, WalLocationError> {
     let exists = |name| disk.exists(&root.join(name)).map_err(io_error(root));
     Ok(exists("wal")? || exists("wal.new")?)
 }
 
 /// Creates the directory for a new WAL. An empty one left by an interrupted first start is accepted.
-fn begin(disk: &dyn Disk, root: &Path) -> Result<(), WalPlaceError> {
+fn begin(disk: &dyn Disk, root: &Path) -> Result<(), WalLocationError> {
     let directory = root.join("wal");
     create_dirs_durably(disk, &directory).map_err(io_error(root))?;
     match disk.list_dir(&directory).map_err(io_error(root))?.is_empty() {
         true => Ok(()),
-        false => Err(WalPlaceError::Taken(root.to_owned())),
+        false => Err(WalLocationError::Taken(root.to_owned())),
     }
 }
 

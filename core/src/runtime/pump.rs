@@ -39,7 +39,7 @@ use crate::shard::{Event, Job, JobDone, JobId, Now, Outputs, Shard};
 
 /// Maximum number of messages handled before a step. The rest wait for the next step, which keeps steps
 /// short.
-const MESSAGES_PER_TURN: usize = 1024;
+const MESSAGES_PER_STEP: usize = 1024;
 
 /// Number of messages handled between two clock reads.
 const MESSAGES_AT_A_TIME: usize = 64;
@@ -66,7 +66,7 @@ const STOPPED_WAIT_MS: u64 = 5;
 
 /// An item in a shard's mailbox, sent by another shard or by a non-shard thread.
 #[derive(Debug)]
-pub enum Mail {
+pub enum MailboxItem {
     /// A message from a shard of this node.
     Message(Message),
     /// Several messages from a shard of this node, in order.
@@ -107,7 +107,7 @@ pub struct Pump {
     /// The metadata snapshot that shard 0 publishes.
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// Threads for blocking work; results come back through the mailbox.
-    pub helpers: HelperPool<Mail>,
+    pub helpers: HelperPool<MailboxItem>,
     /// The disk that jobs work on.
     pub disk: Arc<dyn Disk>,
     /// Shutdown progress of all shards, which keeps the pump running after its own shard has stopped.
@@ -143,7 +143,7 @@ impl Pump {
         router: Rc<Router>,
         peers: Rc<Peers>,
         snapshot: Arc<ArcSwap<Snapshot>>,
-        helpers: HelperPool<Mail>,
+        helpers: HelperPool<MailboxItem>,
         disk: Arc<dyn Disk>,
         remaining: Remaining,
     ) -> Self {
@@ -182,7 +182,7 @@ impl Pump {
                 (read_at_ms, ran_before_ns) = (present.mono_ms, clock::thread_cpu_ns());
             }
             let visits_before = self.shard.borrow().driver().counters().visits;
-            for taken in 1..=MESSAGES_PER_TURN {
+            for taken in 1..=MESSAGES_PER_STEP {
                 match self.router.next() {
                     Some(Inbound::Event(event)) => {
                         if let Event::Metadata(snapshot, _) = &event {
@@ -202,8 +202,8 @@ impl Pump {
             let more = self.shard.borrow_mut().turn(present);
             let outputs = self.shard.borrow_mut().take_outputs();
             self.carry_out(outputs);
-            self.note_length(present, ran_before_ns, visits_before);
-            self.reckon_load(present);
+            self.record_step_duration(present, ran_before_ns, visits_before);
+            self.measure_load(present);
             let flushed = self.router.flush();
             if self.is_done() {
                 break;
@@ -220,7 +220,7 @@ impl Pump {
 
     /// Records a long step as a pause. If the step visited many Raft groups, also adapts the visit limit to
     /// the step's duration.
-    fn note_length(&mut self, begun: Now, ran_before_ns: u64, visits_before: u64) {
+    fn record_step_duration(&mut self, begun: Now, ran_before_ns: u64, visits_before: u64) {
         let took_ms = clock::boottime_ms().saturating_sub(begun.mono_ms);
         if took_ms > PAUSE_MS {
             let ran_ms = (clock::thread_cpu_ns() - ran_before_ns) / 1_000_000;
@@ -234,7 +234,7 @@ impl Pump {
     }
 
     /// Measures this shard's load and publishes it for the other shards.
-    fn reckon_load(&mut self, present: Now) {
+    fn measure_load(&mut self, present: Now) {
         let (from_ms, from_ns) = self.load_from;
         let took_ms = present.mono_ms.saturating_sub(from_ms);
         if took_ms >= LOAD_MS {
@@ -270,13 +270,13 @@ impl Pump {
         let longest_ms = if self.shard.borrow().has_stopped() { STOPPED_WAIT_MS } else { IDLE_WAIT_MS };
         let latest_ms = now_ms + if flushed { longest_ms } else { 1 };
         let at_ms = self.shard.borrow().next_deadline_ms().map_or(latest_ms, |at_ms| at_ms.min(latest_ms));
-        self.ring_at(at_ms.max(now_ms + 1), now_ms);
+        self.wake_at(at_ms.max(now_ms + 1), now_ms);
         self.router.wake().wait().await;
     }
 
     /// Ensures that the pump is woken at or before `at_ms`. A timer that is set for an earlier time is kept,
     /// because creating and dropping a timer in every step costs several system calls.
-    fn ring_at(&mut self, at_ms: u64, now_ms: u64) {
+    fn wake_at(&mut self, at_ms: u64, now_ms: u64) {
         if self.alarm.as_ref().is_some_and(|(set_ms, _)| *set_ms > now_ms && *set_ms <= at_ms) {
             return;
         }
@@ -351,7 +351,7 @@ impl Pump {
                 return;
             }
             let disk = self.disk.clone();
-            let run = Box::new(move || Mail::Done(id, job.run(&*disk)));
+            let run = Box::new(move || MailboxItem::Done(id, job.run(&*disk)));
             // Only this task submits jobs, so the queue cannot have filled up since the check.
             assert!(self.helpers.try_submit(run).is_ok(), "the helper threads' queue is not full");
         }
@@ -359,22 +359,29 @@ impl Pump {
 }
 
 /// Processes a shard's mailbox for the lifetime of the shard.
-pub async fn take_mail(mut mailbox: Receiver<Mail>, router: Rc<Router>, peers: Rc<Peers>, on_stop: Rc<Wake>) {
+pub async fn run_mailbox(
+    mut mailbox: Receiver<MailboxItem>,
+    router: Rc<Router>,
+    peers: Rc<Peers>,
+    on_stop: Rc<Wake>,
+) {
     loop {
         while let Some(mail) = mailbox.try_recv() {
             router.room().await;
             match mail {
-                Mail::Message(message) => router.take_in(message),
-                Mail::Messages(messages) => messages.into_iter().for_each(|message| router.take_in(message)),
-                Mail::Done(id, done) => router.receive(Inbound::Event(Event::JobDone(id, done))),
-                Mail::Inspect(inquiry) => router.receive(Inbound::Inspect(inquiry)),
-                Mail::Ask(request, answer) => {
+                MailboxItem::Message(message) => router.take_in(message),
+                MailboxItem::Messages(messages) => {
+                    messages.into_iter().for_each(|message| router.take_in(message))
+                }
+                MailboxItem::Done(id, done) => router.receive(Inbound::Event(Event::JobDone(id, done))),
+                MailboxItem::Inspect(inquiry) => router.receive(Inbound::Inspect(inquiry)),
+                MailboxItem::Ask(request, answer) => {
                     // The admin endpoint may have timed out.
                     router.ask_then(router.shard(), request, Box::new(move |reply| drop(answer.send(reply))));
                 }
-                Mail::Heard(node, address) => peers.heard(node, address),
-                Mail::Link(link) => peers.take_in(*link),
-                Mail::Stop => {
+                MailboxItem::Heard(node, address) => peers.heard(node, address),
+                MailboxItem::Link(link) => peers.take_in(*link),
+                MailboxItem::Stop => {
                     router.receive(Inbound::Event(Event::Stop));
                     on_stop.notify();
                 }

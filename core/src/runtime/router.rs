@@ -6,7 +6,7 @@
 //! they were made. The returned future only waits for the reply.
 //!
 //! Messages to the same shard are batched per loop iteration, and sent after the iteration's tasks have run.
-//! [`post_mail`] sends the messages of the connections, and [`Router::flush`] those of the pump. A reply from
+//! [`flush_outgoing`] sends the messages of the connections, and [`Router::flush`] those of the pump. A reply from
 //! another shard goes directly to its caller, bypassing the pump.
 //!
 //! Invariant: every request gets a reply or is dropped with the router. A shard that cannot serve a request
@@ -24,7 +24,7 @@ use chronik_net::rt::mailbox::{Outbox, Sender};
 use chronik_wal::identity::shard_of;
 use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 
-use super::pump::Mail;
+use super::pump::MailboxItem;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::Event;
 use crate::shard::message::{Call, Message, Reply, Request};
@@ -35,7 +35,7 @@ use crate::shard::report::Inquiry;
 const INBOX_MAX: usize = 8_192;
 
 /// Maximum number of messages in one batch to another shard.
-const MESSAGES_PER_MAIL: usize = 32;
+const MESSAGES_PER_BATCH: usize = 32;
 
 /// An item in the queue of a shard's pump.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ impl Waiting {
 
 /// The outgoing channel to one shard.
 struct Way {
-    outbox: Outbox<Mail>,
+    outbox: Outbox<MailboxItem>,
     /// Messages for the next batch.
     gathered: Vec<Message>,
     /// Number of batches sent so far.
@@ -95,21 +95,21 @@ struct Way {
 }
 
 impl Way {
-    fn new(mailbox: Sender<Mail>) -> Self {
+    fn new(mailbox: Sender<MailboxItem>) -> Self {
         Self { outbox: Outbox::new(mailbox), gathered: Vec::new(), posted: 0 }
     }
 
     fn post_gathered(&mut self) {
         let mail = match self.gathered.len() {
-            0..=1 => self.gathered.pop().map(Mail::Message),
-            _ => Some(Mail::Messages(std::mem::take(&mut self.gathered))),
+            0..=1 => self.gathered.pop().map(MailboxItem::Message),
+            _ => Some(MailboxItem::Messages(std::mem::take(&mut self.gathered))),
         };
         if let Some(mail) = mail {
             self.post(mail);
         }
     }
 
-    fn post(&mut self, mail: Mail) {
+    fn post(&mut self, mail: MailboxItem) {
         self.posted += 1;
         self.outbox.send(mail);
     }
@@ -148,7 +148,7 @@ pub struct Router {
 impl Router {
     /// Creates the router of `shard`. `senders` holds the mailbox of every shard, in order.
     #[must_use]
-    pub fn new(shard: ShardId, senders: &[Sender<Mail>], snapshot: Arc<ArcSwap<Snapshot>>) -> Self {
+    pub fn new(shard: ShardId, senders: &[Sender<MailboxItem>], snapshot: Arc<ArcSwap<Snapshot>>) -> Self {
         Self {
             shard,
             shard_count: senders.len() as u16,
@@ -225,7 +225,7 @@ impl Router {
         let mut ways = self.ways.borrow_mut();
         let Some(way) = ways.get_mut(usize::from(shard.0)) else { return };
         way.gathered.push(message);
-        if way.gathered.len() == MESSAGES_PER_MAIL {
+        if way.gathered.len() == MESSAGES_PER_BATCH {
             way.post_gathered();
         }
         // Notify even if the batch was just posted, because the mailbox may have been full.
@@ -254,7 +254,7 @@ impl Router {
         let own = usize::from(self.shard.0);
         let mut ways = self.ways.borrow_mut();
         for (_, way) in ways.iter_mut().enumerate().filter(|(shard, _)| *shard != own) {
-            way.post(Mail::Heard(node, address.cloned()));
+            way.post(MailboxItem::Heard(node, address.cloned()));
         }
         self.gathered.notify();
     }
@@ -324,7 +324,7 @@ impl Router {
 
 /// Sends the messages that connections have queued for other shards. Runs once per loop iteration, after all
 /// ready tasks have run.
-pub async fn post_mail(router: Rc<Router>) {
+pub async fn flush_outgoing(router: Rc<Router>) {
     loop {
         router.gathered.wait().await;
         if !router.flush() {
@@ -346,7 +346,8 @@ mod tests {
     /// number of requests.
     #[test]
     fn messages_of_one_loop_iteration_are_sent_as_one_batch() {
-        let (senders, mailboxes): (Vec<_>, Vec<_>) = (0..3).map(|_| mailbox::<Mail>(64).unwrap()).unzip();
+        let (senders, mailboxes): (Vec<_>, Vec<_>) =
+            (0..3).map(|_| mailbox::<MailboxItem>(64).unwrap()).unzip();
         let snapshot = SnapshotBuilder::new(NodeId(1), 3, ConfigMap::new()).current().clone();
         let router = Router::new(ShardId(0), &senders, Arc::new(ArcSwap::from_pointee(snapshot)));
         let send = |shard, ids: std::ops::Range<u64>| {
@@ -359,8 +360,8 @@ mod tests {
             };
             let mail = std::iter::from_fn(|| mailboxes[shard].try_recv());
             mail.map(|mail| match mail {
-                Mail::Message(message) => vec![id(message)],
-                Mail::Messages(messages) => messages.into_iter().map(id).collect(),
+                MailboxItem::Message(message) => vec![id(message)],
+                MailboxItem::Messages(messages) => messages.into_iter().map(id).collect(),
                 other => panic!("{other:?}"),
             })
             .collect()
@@ -371,7 +372,7 @@ mod tests {
         assert!(router.gathered.take() && router.flush());
         assert_eq!(received(1), [(0..20).collect::<Vec<u64>>()]);
         assert_eq!(received(2), [[20]]);
-        let most = MESSAGES_PER_MAIL as u64;
+        let most = MESSAGES_PER_BATCH as u64;
         send(1, 0..most + 1);
         assert!(router.flush());
         assert_eq!(

@@ -14,7 +14,7 @@ use chronik_net::rt::executor::{sleep, spawn, yield_now};
 use chronik_wal::disk::{AlignedBuffer, TurnDevice};
 use chronik_wal::placing::{PlacedFile, PlacedWrite};
 use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
-use chronik_wal::types::TurnNumber;
+use chronik_wal::types::WalWriteNumber;
 
 /// Initial size of the WAL write buffer, in bytes. The buffer grows for larger writes.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -34,7 +34,7 @@ const PLACED_FILES_MAX: usize = 256;
 
 /// Performs WAL writes (each is one "turn") on the event loop.
 #[derive(Default)]
-pub(super) struct TurnFile {
+pub(super) struct WalWriter {
     /// The slot number and the open file of the current WAL segment. The file is closed when a write goes to
     /// another slot, which happens once per segment.
     open: Option<(u32, DirectFile)>,
@@ -72,8 +72,8 @@ impl AsRef<[u8]> for Lent {
     }
 }
 
-impl TurnDevice for TurnFile {
-    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<TurnNumber, WalError> {
+impl TurnDevice for WalWriter {
+    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<WalWriteNumber, WalError> {
         let path = &turn.path;
         let file = self.file(turn.slot, path).await.map_err(WalError::io(OPENING, path))?;
         // ORDER: open all files before the first write, so that running out of file descriptors leaves the
@@ -143,7 +143,7 @@ fn of_file(path: &Path) -> impl FnOnce(NotDurable) -> WalError {
     }
 }
 
-impl TurnFile {
+impl WalWriter {
     pub(super) fn new(uses_dsync: bool) -> Self {
         Self { uses_dsync, ..Self::default() }
     }
@@ -197,7 +197,7 @@ impl TurnFile {
         let is_looked_after = len <= BUFFER_BYTES || common.is_needed.replace(true).is_some();
         drop(common);
         if !is_looked_after {
-            spawn(let_go_when_unused(self.buffer.clone()));
+            spawn(free_when_unused(self.buffer.clone()));
         }
         Ok(bytes)
     }
@@ -217,7 +217,7 @@ async fn fill(buffer: &mut Arc<AlignedBuffer>, turn: &TurnWrite, runs: &[Vec<&Pl
 }
 
 /// Frees an enlarged buffer once WAL writes are small again.
-async fn let_go_when_unused(buffer: Rc<RefCell<TurnBuffer>>) {
+async fn free_when_unused(buffer: Rc<RefCell<TurnBuffer>>) {
     loop {
         sleep(LONG_BUFFER_KEPT).await;
         let mut buffer = buffer.borrow_mut();
@@ -265,7 +265,7 @@ mod tests {
         LogEntry { index, term: Term(1), kind: EntryKind::ConfChange, base_offset, data }
     }
 
-    async fn write_all_turns(wal: &mut ShardWal, file: &mut TurnFile) {
+    async fn write_all_turns(wal: &mut ShardWal, file: &mut WalWriter) {
         while wal.has_pending() {
             if let Some(job) = wal.next_job(0) {
                 wal.job_done(job.run(&OsDisk), 0).unwrap();
@@ -297,7 +297,7 @@ mod tests {
             let shards = run_shards(&shards, vec![config.clone()], move |_, config| async move {
                 let mut recovered = recover(&OsDisk, &config).unwrap();
                 let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
-                let mut file = TurnFile::new(true);
+                let mut file = WalWriter::new(true);
                 for index in 1..=3 {
                     wal.put_entry(GROUP, RaftIndex(0), &entry(index, 5_000));
                     write_all_turns(&mut wal, &mut file).await;
@@ -333,8 +333,8 @@ mod tests {
         let shards = run_shards(&ShardsConfig::new(1), vec![config.clone()], move |_, config| async move {
             let mut recovered = recover(&OsDisk, &config).unwrap();
             let mut wal = ShardWal::open(&OsDisk, config, &mut recovered).unwrap();
-            let mut file = TurnFile::default();
-            let common = |file: &TurnFile| file.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
+            let mut file = WalWriter::default();
+            let common = |file: &WalWriter| file.buffer.borrow().bytes.as_ref().map(|it| it.as_bytes().len());
             for (index, bytes) in (1..).zip(sizes) {
                 wal.put_entry(GROUP, RaftIndex(0), &entry(index, bytes));
                 write_all_turns(&mut wal, &mut file).await;

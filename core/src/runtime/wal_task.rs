@@ -2,7 +2,7 @@
 //!
 //! The task runs on the shard's thread, and the pump gives it one write at a time. On glommio the I/O is done
 //! by [`TurnWriter`], whose documentation compares the write methods. On other runtimes it is done by
-//! [`TurnFile`].
+//! [`WalWriter`].
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use std::time::Duration;
 use chronik_net::rt::clock;
 use chronik_net::rt::event::LocalQueue;
 use chronik_net::rt::executor::{Runtime, Task, sleep, spawn_task, yield_now};
-use chronik_net::rt::seldom::Seldom;
+use chronik_net::rt::rate_limit::LogRateLimit;
 use chronik_wal::disk::TurnDevice;
 use chronik_wal::disk::uring::TurnWriter;
 use chronik_wal::partition::FileCache;
 use chronik_wal::shard_wal::TurnWrite;
 
 use super::router::{Inbound, Router};
-use super::turn_file::TurnFile;
+use super::turn_file::WalWriter;
 use crate::metrics::ShardMetrics;
 use crate::metrics::pauses::Cause;
 use crate::runtime::DESCRIPTORS_REMEDY;
@@ -39,7 +39,7 @@ pub(crate) fn start(
         Runtime::Glommio => {
             spawn_task(write_turns(TurnWriter::new(yield_now), turns, router, metrics, files))
         }
-        _ => spawn_task(write_turns(TurnFile::new(uses_dsync), turns, router, metrics, files)),
+        _ => spawn_task(write_turns(WalWriter::new(uses_dsync), turns, router, metrics, files)),
     }
 }
 
@@ -51,7 +51,7 @@ async fn write_turns(
     metrics: Arc<ShardMetrics>,
     files: Arc<FileCache>,
 ) {
-    let warning = Seldom::default();
+    let warning = LogRateLimit::default();
     let mut again = None;
     loop {
         let turn = match again.take() {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use chronik_net::acceptor::{Arrivals, ConnectionLimits};
+use chronik_net::acceptor::{ConnectionLimits, ConnectionRateLimiter};
 use chronik_security::quota::{QuotaKey, Rate};
 
 use super::NodeSecurity;
@@ -44,7 +44,7 @@ fn limit(snapshot: &Snapshot) -> Option<f64> {
     (limit != i32::MAX).then(|| f64::from(limit.max(1)))
 }
 
-impl Arrivals for ArrivalRates {
+impl ConnectionRateLimiter for ArrivalRates {
     fn rest_ms(&mut self, listener: &str, now_ms: u64) -> u64 {
         let own_ms = self.listeners.get(listener).map_or(0, |(rate, limit)| rate.throttle_ms(*limit, now_ms));
         limit(&self.snapshot.load()).map_or(0, |limit| self.all.throttle_ms(limit, now_ms)).max(own_ms)

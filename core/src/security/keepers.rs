@@ -37,13 +37,13 @@ pub enum SecurityError {
 }
 
 /// The reloaders for a node's certificate files.
-pub struct Keepers {
+pub struct CertificateReloaders {
     listeners: Vec<(String, Keeper<ServerIdentity>)>,
     admin: Option<Keeper<ServerIdentity>>,
     links: Option<Keeper<LinkIdentity>>,
 }
 
-impl Keepers {
+impl CertificateReloaders {
     /// Loads the node's certificates, keys and secrets.
     ///
     /// # Errors
@@ -102,22 +102,22 @@ impl Keepers {
         Some(LinkTls { server: identity.server.clone(), client: identity.client.clone() })
     }
 
-    /// Reloads the certificates whose files have changed, or all of them if `by_hand` is set.
-    pub fn look(&mut self, by_hand: bool) {
+    /// Reloads the certificates whose files have changed, or all of them if `is_forced` is set.
+    pub fn look(&mut self, is_forced: bool) {
         for (place, keeper) in &mut self.listeners {
-            take_in(place, keeper, by_hand);
+            take_in(place, keeper, is_forced);
         }
         if let Some(keeper) = &mut self.admin {
-            take_in("admin endpoint", keeper, by_hand);
+            take_in("admin endpoint", keeper, is_forced);
         }
         if let Some(keeper) = &mut self.links {
-            take_in("links", keeper, by_hand);
+            take_in("links", keeper, is_forced);
         }
     }
 }
 
-fn take_in<T>(place: &str, keeper: &mut Keeper<T>, by_hand: bool) {
-    match if by_hand { Some(keeper.reload()) } else { keeper.look() } {
+fn take_in<T>(place: &str, keeper: &mut Keeper<T>, is_forced: bool) {
+    match if is_forced { Some(keeper.reload()) } else { keeper.look() } {
         None => {}
         Some(Ok(Reloaded { expires_at_s, warnings })) => {
             tracing::info!(place, expires_at_s, "certificate reloaded: new connections use it");
@@ -128,3 +128,7 @@ fn take_in<T>(place: &str, keeper: &mut Keeper<T>, by_hand: bool) {
         }
     }
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::CertificateReloaders as Keepers;

@@ -28,7 +28,7 @@ use chronik_security::tls::{MappingRules, ServerIdentity};
 
 use self::identity::Identity;
 use crate::config::server::security::{AuthorizationConfig, ListenerLimits};
-use crate::metadata::recency::Recency;
+use crate::metadata::recency::Freshness;
 use crate::metadata::security::SecurityState;
 
 pub mod access;
@@ -92,7 +92,7 @@ pub struct NodeSecurity {
     pub audit: Arc<audit::Audit>,
     /// Tracks how long this node may still rely on its copy of the users and ACLs without confirming that the
     /// copy is current.
-    pub recency: Arc<Recency>,
+    pub recency: Arc<Freshness>,
     /// Cached authorizer for the most recently used security state.
     authorizer: ArcSwapOption<Judge>,
 }
@@ -175,13 +175,13 @@ mod tests {
 
     use super::access::Access;
     use super::*;
-    use crate::metadata::recency::RIGHTS_HOLD_MS;
+    use crate::metadata::recency::STALENESS_MAX_MS;
 
     #[test]
     fn serves_only_super_users_while_acls_may_be_stale() {
         let rules =
             AuthorizerRules { super_users: vec!["User:root".into()], allow_everyone_if_no_acl_found: true };
-        let recency = Arc::new(Recency::new(true));
+        let recency = Arc::new(Freshness::new(true));
         recency.confirm(1_000);
         for enforce in [true, false] {
             let authorization = AuthorizationConfig { rules: rules.clone(), enforce };
@@ -198,7 +198,7 @@ mod tests {
                 let identity = Identity::of_certificate(Principal::user(user), None);
                 security.turns_away(&identity, IpAddr::V4(Ipv4Addr::LOCALHOST), || now_ms)
             };
-            let late_ms = 1_000 + RIGHTS_HOLD_MS;
+            let late_ms = 1_000 + STALENESS_MAX_MS;
             assert!(may("alice", late_ms - 1) && may("root", late_ms));
             assert!(!is_turned_away("alice", late_ms - 1) && !is_turned_away("root", late_ms));
             assert_eq!((may("alice", late_ms), is_turned_away("alice", late_ms)), (!enforce, enforce));

@@ -213,7 +213,7 @@ impl Client {
     }
 
     /// Retries while the partition has no leader, as happens right after startup or topic creation.
-    fn until_led<T>(&mut self, mut ask: impl FnMut(&mut Self) -> (i16, T)) -> T {
+    fn retry_until_leader<T>(&mut self, mut ask: impl FnMut(&mut Self) -> (i16, T)) -> T {
         let begun = Instant::now();
         loop {
             let (code, outcome) = ask(self);
@@ -233,7 +233,7 @@ impl Client {
         let topic = TopicProduceData::default().with_name(name(topic)).with_partition_data(vec![data]);
         let request =
             ProduceRequest::default().with_acks(-1).with_timeout_ms(30_000).with_topic_data(vec![topic]);
-        self.until_led(|client| {
+        self.retry_until_leader(|client| {
             let answer: ProduceResponse = client.call(ApiKey::Produce, 9, &request);
             let outcome = &answer.responses[0].partition_responses[0];
             (outcome.error_code, (outcome.error_code, outcome.base_offset))
@@ -254,7 +254,7 @@ impl Client {
             .with_max_bytes(1 << 20)
             .with_session_epoch(-1)
             .with_topics(vec![topic]);
-        let outcome = self.until_led(|client| {
+        let outcome = self.retry_until_leader(|client| {
             let answer: FetchResponse = client.call(ApiKey::Fetch, 12, &request);
             let outcome = answer.responses[0].partitions[0].clone();
             (outcome.error_code, outcome)
@@ -308,7 +308,7 @@ impl Client {
             .with_timestamp(-1);
         let topic = ListOffsetsTopic::default().with_name(name(topic)).with_partitions(vec![one]);
         let request = ListOffsetsRequest::default().with_topics(vec![topic]);
-        self.until_led(|client| {
+        self.retry_until_leader(|client| {
             let answer: ListOffsetsResponse = client.call(ApiKey::ListOffsets, 7, &request);
             let outcome = &answer.topics[0].partitions[0];
             (outcome.error_code, (outcome.error_code, outcome.offset))

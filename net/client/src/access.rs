@@ -90,7 +90,7 @@ impl Access {
     }
 
     /// Whether traffic could be intercepted: TLS is off and a bootstrap address is not local.
-    pub fn is_overheard(&self) -> bool {
+    pub fn is_remote_plaintext(&self) -> bool {
         let is_local = |address: &str| {
             let host = host_of(address.trim());
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

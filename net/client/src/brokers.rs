@@ -24,7 +24,7 @@ use crate::requests::topic_name;
 
 /// Maximum number of Metadata requests before a topic is reported as unknown. The retries give a new topic
 /// enough time to reach every node.
-const LOOKS_MAX: usize = 4;
+const METADATA_ATTEMPTS_MAX: usize = 4;
 /// Pause between retries.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
@@ -64,7 +64,7 @@ impl Brokers {
         let asked = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
         let request =
             MetadataRequest::default().with_topics(Some(vec![asked])).with_allow_auto_topic_creation(false);
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..METADATA_ATTEMPTS_MAX {
             let answer: MetadataResponse = self.client.ask(ApiKey::Metadata, &request)?;
             self.learn(&answer);
             let Some(row) = answer.topics.first() else { break };

@@ -15,7 +15,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use crate::Error;
 use crate::access::Access;
 use crate::connection::Connection;
-use crate::transport::{is_denied, is_denied_by_all};
+use crate::transport::{is_authentication_failure, is_denied};
 
 /// Pause before all known nodes are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -30,7 +30,7 @@ pub struct Client {
     connection: Option<(String, Connection)>,
     access: Access,
     /// Whether any node has responded so far.
-    has_met: bool,
+    has_connected: bool,
 }
 
 impl Client {
@@ -42,7 +42,7 @@ impl Client {
             known: BTreeSet::new(),
             connection: None,
             access: access.clone(),
-            has_met: false,
+            has_connected: false,
         };
         let addresses = access.bootstrap.split(',').map(str::trim).filter(|one| !one.is_empty());
         addresses.for_each(|one| client.learn(one));
@@ -83,15 +83,15 @@ impl Client {
             }
             let mut denied = None;
             for address in self.in_order() {
-                match self.ask_at(&address, api, request) {
+                match self.send_at_address(&address, api, request) {
                     Ok(Some(answer)) => {
-                        self.has_met = true;
+                        self.has_connected = true;
                         return Ok(answer);
                     }
                     Ok(None) => {
                         return Err(Error::Refused(format!("{address} does not support {}", api.name())));
                     }
-                    Err(error) if is_denied_by_all(&error) => {
+                    Err(error) if is_authentication_failure(&error) => {
                         return Err(Error::Refused(format!("{address}: {error}")));
                     }
                     Err(error) => {
@@ -104,7 +104,7 @@ impl Client {
                 return Err(Error::Refused(why));
             }
             // A client that has never reached the cluster fails at once.
-            if !self.has_met {
+            if !self.has_connected {
                 break;
             }
         }
@@ -115,7 +115,7 @@ impl Client {
     ///
     /// # Errors
     /// If the node cannot be reached.
-    pub fn ask_only<A: Encodable + Message, B: Decodable>(
+    pub fn send_to_node<A: Encodable + Message, B: Decodable>(
         address: &str,
         access: &Access,
         api: ApiKey,
@@ -133,7 +133,7 @@ impl Client {
         current.chain(others.cloned()).collect()
     }
 
-    fn ask_at<A: Encodable + Message, B: Decodable>(
+    fn send_at_address<A: Encodable + Message, B: Decodable>(
         &mut self,
         address: &str,
         api: ApiKey,

@@ -37,7 +37,7 @@ pub(crate) struct Connection {
     /// Time of the next re-authentication, or `None` if the session does not expire or SASL is not used.
     renew_at: Option<Instant>,
     /// Whether the node has responded to any request after the connection setup.
-    is_let_in: bool,
+    has_served_request: bool,
 }
 
 impl Connection {
@@ -60,7 +60,7 @@ impl Connection {
             address: address.to_owned(),
             access: access.clone(),
             renew_at: None,
-            is_let_in: false,
+            has_served_request: false,
         };
         let request = ApiVersionsRequest::default();
         let answer: ApiVersionsResponse = connection.call(ApiKey::ApiVersions, 0, &request)?;
@@ -93,11 +93,11 @@ impl Connection {
         match self.call(api, version, request) {
             // A listener that requires SASL closes the connection if an unauthenticated client sends an
             // ordinary request.
-            Err(error) if is_closed(&error) && !self.is_let_in => {
-                Err(probe::why_refused(&self.address, &self.access, error))
+            Err(error) if is_closed(&error) && !self.has_served_request => {
+                Err(probe::explain_rejection(&self.address, &self.access, error))
             }
             answer => {
-                self.is_let_in = true;
+                self.has_served_request = true;
                 answer.map(Some)
             }
         }
@@ -148,7 +148,7 @@ impl Connection {
         if let Transport::Plain(_) = self.transport
             && length[..2] == TLS_ALERT
         {
-            return Err(probe::speaks_tls_only(&self.access));
+            return Err(probe::tls_required_error(&self.access));
         }
         let length = (&length[..]).get_i32();
         let length = usize::try_from(length).ok().filter(|length| *length <= ANSWER_BYTES_MAX);

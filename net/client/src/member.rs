@@ -46,7 +46,7 @@ pub struct Member {
     topic: String,
     id: StrBytes,
     generation: i32,
-    last_beat: Instant,
+    last_heartbeat: Instant,
 }
 
 impl Member {
@@ -57,7 +57,7 @@ impl Member {
             topic: topic.to_owned(),
             id: StrBytes::default(),
             generation: -1,
-            last_beat: Instant::now(),
+            last_heartbeat: Instant::now(),
         }
     }
 
@@ -86,18 +86,18 @@ impl Member {
                     continue;
                 }
                 Some(error) => {
-                    self.start_anew(error, "join")?;
+                    self.prepare_rejoin(error, "join")?;
                     continue;
                 }
             }
             self.id = answer.member_id.clone();
             self.generation = answer.generation_id;
             let shares = match answer.leader == answer.member_id {
-                true => give_out(brokers, &answer.members)?,
+                true => assign_partitions(brokers, &answer.members)?,
                 false => Vec::new(),
             };
             if let Some(partitions) = self.sync(brokers, &answer, shares)? {
-                self.last_beat = Instant::now();
+                self.last_heartbeat = Instant::now();
                 return Ok(partitions);
             }
         }
@@ -120,7 +120,7 @@ impl Member {
         let code = |answer: &SyncGroupResponse| answer.error_code;
         let answer: SyncGroupResponse = self.coordinator.ask(brokers, ApiKey::SyncGroup, &request, code)?;
         if let Some(error) = ResponseError::try_from_code(answer.error_code) {
-            self.start_anew(error, "join")?;
+            self.prepare_rejoin(error, "join")?;
             return Ok(None);
         }
         let mut bytes = answer.assignment;
@@ -134,7 +134,7 @@ impl Member {
     }
 
     /// Prepares to rejoin after this error, or fails if rejoining would not help.
-    fn start_anew(&mut self, error: ResponseError, what: &str) -> Result<(), Error> {
+    fn prepare_rejoin(&mut self, error: ResponseError, what: &str) -> Result<(), Error> {
         match error {
             ResponseError::RebalanceInProgress | ResponseError::IllegalGeneration => {}
             // The group has evicted this member.
@@ -151,7 +151,7 @@ impl Member {
 
     /// Sends a heartbeat if one is due. Returns `false` if the member must rejoin.
     pub fn beat(&mut self, brokers: &mut Brokers) -> Result<bool, Error> {
-        if self.last_beat.elapsed() < BEAT {
+        if self.last_heartbeat.elapsed() < BEAT {
             return Ok(true);
         }
         let request = HeartbeatRequest::default()
@@ -160,10 +160,10 @@ impl Member {
             .with_member_id(self.id.clone());
         let code = |answer: &HeartbeatResponse| answer.error_code;
         let answer: HeartbeatResponse = self.coordinator.ask(brokers, ApiKey::Heartbeat, &request, code)?;
-        self.last_beat = Instant::now();
+        self.last_heartbeat = Instant::now();
         match ResponseError::try_from_code(answer.error_code) {
             None => Ok(true),
-            Some(error) => self.start_anew(error, "stay in").map(|()| false),
+            Some(error) => self.prepare_rejoin(error, "stay in").map(|()| false),
         }
     }
 
@@ -176,7 +176,7 @@ impl Member {
         }
         match self.coordinator.commit(brokers, (&self.id, self.generation), &offsets)? {
             None => Ok(true),
-            Some(error) => self.start_anew(error, "commit to").map(|()| false),
+            Some(error) => self.prepare_rejoin(error, "commit to").map(|()| false),
         }
     }
 
@@ -211,7 +211,7 @@ fn versioned(message: &impl Encodable) -> Result<Bytes, Error> {
 }
 
 /// Assigns the partitions of all topics to the members that subscribe to them.
-fn give_out(
+fn assign_partitions(
     brokers: &mut Brokers,
     members: &[JoinGroupResponseMember],
 ) -> Result<Vec<SyncGroupRequestAssignment>, Error> {

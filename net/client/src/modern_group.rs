@@ -3,9 +3,9 @@
 
 use bytes::{BufMut, BytesMut};
 use chronik_net_codec::modern::{
-    AlterShareOffsets, AlteredStart, AskedStarts, Assignment, ChangedOffsets, ConsumerMember, DescribeGroups,
-    DescribeShareOffsets, Described, DescribedGroup as ModernGroup, DescribedStreamsGroup, GroupStarts, Name,
-    NewStart, NewStarts, ShareMember, TopicPartitions, TopicRows,
+    AlterShareOffsets, AlteredStart, Assignment, ChangedOffsets, ConsumerMember, DescribeGroups,
+    DescribeShareOffsets, DescribeShareOffsetsGroup, Described, DescribedGroup as ModernGroup,
+    DescribedStreamsGroup, GroupStarts, Name, NewStart, NewStarts, ShareMember, TopicPartitions, TopicRows,
 };
 use chronik_net_codec::{ApiKey, Fault, Reader, Wire};
 use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition as Assigned;
@@ -108,7 +108,7 @@ impl Coordinator {
     /// Returns a share group's start offsets, below which all records are processed.
     pub fn starts(&mut self, brokers: &mut Brokers) -> Result<Vec<(TopicPartition, i64)>, Error> {
         let request = DescribeShareOffsets {
-            groups: vec![AskedStarts { group_id: self.group.as_str().into(), topics: None }],
+            groups: vec![DescribeShareOffsetsGroup { group_id: self.group.as_str().into(), topics: None }],
         };
         let group = self.sole(
             brokers,

@@ -18,7 +18,7 @@ pub(super) fn why_closed(address: &str, access: &Access, error: io::Error) -> io
         return error;
     }
     match access.tls {
-        None if speaks_tls(address) => speaks_tls_only(access),
+        None if speaks_tls(address) => tls_required_error(access),
         Some(_) if Connection::greet(address, &access.without_tls()).is_ok() => denied(format!(
             "the listener uses plaintext, but this client uses TLS: set security.protocol=PLAINTEXT {}",
             access.hints.settings
@@ -28,7 +28,7 @@ pub(super) fn why_closed(address: &str, access: &Access, error: io::Error) -> io
 }
 
 /// Explains an error on the first request after the connection setup.
-pub(super) fn why_refused(address: &str, access: &Access, error: io::Error) -> io::Error {
+pub(super) fn explain_rejection(address: &str, access: &Access, error: io::Error) -> io::Error {
     if access.login().is_some() {
         return error;
     }
@@ -48,7 +48,7 @@ pub(super) fn why_refused(address: &str, access: &Access, error: io::Error) -> i
 }
 
 /// Returns the error for a listener that requires TLS.
-pub(super) fn speaks_tls_only(access: &Access) -> io::Error {
+pub(super) fn tls_required_error(access: &Access) -> io::Error {
     denied(format!(
         "the listener uses TLS, but this client uses plaintext: set security.protocol=SSL (SASL_SSL if the \
          listener requires SASL) {}",

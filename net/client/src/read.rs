@@ -24,7 +24,7 @@ use crate::requests::topic_name;
 use crate::transport::is_denied;
 
 /// Maximum size of a fetch response, in bytes. A single larger batch is still returned.
-const ANSWER_BYTES: i32 = 16 << 20;
+const RESPONSE_BYTES: i32 = 16 << 20;
 /// Maximum bytes per partition in a fetch response.
 const PARTITION_BYTES: i32 = 1 << 20;
 /// Generous decompression limits: only a decompression bomb exceeds them.
@@ -158,7 +158,7 @@ impl Reader {
             .with_replica_id(BrokerId(-1))
             .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(0))
             .with_min_bytes(1)
-            .with_max_bytes(ANSWER_BYTES)
+            .with_max_bytes(RESPONSE_BYTES)
             .with_session_epoch(-1)
             .with_topics(vec![topic]);
         brokers.ask(leader, ApiKey::Fetch, &request)

@@ -28,7 +28,7 @@ use crate::transport::is_denied;
 /// Maximum batch size, in bytes: half of a topic's default limit.
 const BATCH_BYTES: usize = 512 << 10;
 /// Timeout of a produce request, in milliseconds.
-const ANSWER_MS: i32 = 30_000;
+const REQUEST_TIMEOUT_MS: i32 = 30_000;
 
 /// A record to be stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,9 +72,9 @@ enum Verdict {
     /// A retry, possibly on another node, may succeed.
     Again,
     /// The cluster no longer knows this producer.
-    Forgotten,
+    UnknownProducer,
     /// No write to this topic can succeed.
-    Hopeless,
+    Fatal,
 }
 
 /// Sends records to a topic.
@@ -174,7 +174,7 @@ impl<'a> Sender<'a> {
                 TopicProduceData::default().with_name(topic_name(&self.topic)).with_partition_data(data);
             let request = ProduceRequest::default()
                 .with_acks(-1)
-                .with_timeout_ms(ANSWER_MS)
+                .with_timeout_ms(REQUEST_TIMEOUT_MS)
                 .with_topic_data(vec![topic]);
             let answer: ProduceResponse = match self.brokers.ask(leader, ApiKey::Produce, &request) {
                 Ok(answer) => answer,
@@ -205,8 +205,8 @@ impl<'a> Sender<'a> {
                         unsent.extend(narrow(queue, row));
                     }
                     Verdict::Again => {}
-                    Verdict::Forgotten => is_forgotten = true,
-                    Verdict::Hopeless => is_hopeless = true,
+                    Verdict::UnknownProducer => is_forgotten = true,
+                    Verdict::Fatal => is_hopeless = true,
                 }
             }
         }
@@ -271,7 +271,7 @@ impl<'a> Sender<'a> {
 fn new_producer(brokers: &mut Brokers) -> Result<(i64, i16), Error> {
     let request = InitProducerIdRequest::default()
         .with_transactional_id(None)
-        .with_transaction_timeout_ms(ANSWER_MS)
+        .with_transaction_timeout_ms(REQUEST_TIMEOUT_MS)
         .with_producer_id(ProducerId(-1))
         .with_producer_epoch(-1);
     let begun = Instant::now();
@@ -309,9 +309,9 @@ fn judge(code: i16) -> Verdict {
             ResponseError::UnknownProducerId
             | ResponseError::OutOfOrderSequenceNumber
             | ResponseError::InvalidProducerEpoch,
-        ) => Verdict::Forgotten,
+        ) => Verdict::UnknownProducer,
         Some(error) if error.is_retriable() => Verdict::Again,
-        Some(_) => Verdict::Hopeless,
+        Some(_) => Verdict::Fatal,
     }
 }
 
@@ -402,8 +402,8 @@ mod tests {
             (ResponseError::InvalidTimestamp, Verdict::Refused),
             (ResponseError::NotLeaderOrFollower, Verdict::Again),
             (ResponseError::NotEnoughReplicasAfterAppend, Verdict::Again),
-            (ResponseError::UnknownProducerId, Verdict::Forgotten),
-            (ResponseError::TopicAuthorizationFailed, Verdict::Hopeless),
+            (ResponseError::UnknownProducerId, Verdict::UnknownProducer),
+            (ResponseError::TopicAuthorizationFailed, Verdict::Fatal),
         ] {
             assert_eq!(judge(error.code()), verdict, "{error:?}");
         }

@@ -92,7 +92,7 @@ impl From<Stranger> for io::Error {
 }
 
 /// Whether every node would return the same error.
-pub(crate) fn is_denied_by_all(error: &io::Error) -> bool {
+pub(crate) fn is_authentication_failure(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<Stranger>())
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn is_closed(error: &io::Error) -> bool {
 fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) else { return error };
     match cause {
-        Error::InvalidCertificate(certificate) => denied(distrust(certificate)),
+        Error::InvalidCertificate(certificate) => denied(certificate_error_text(certificate)),
         Error::InvalidMessage(_) => {
             denied("the listener does not use TLS, but security.protocol requires it")
         }
@@ -136,7 +136,7 @@ fn explain(error: io::Error) -> io::Error {
     }
 }
 
-fn distrust(error: &CertificateError) -> String {
+fn certificate_error_text(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "the node's certificate is not trusted: ssl.truststore.* must name the CA that signed it"

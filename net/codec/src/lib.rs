@@ -64,8 +64,8 @@ pub use flexible::{Batches, Fault, Unsent, Wire, sentence};
 pub use frame::{FRAME_BYTES_MAX_DEFAULT, FrameLengthError, frame_length};
 pub use header::{RequestHeader, RequestPrefix, decode_header_rest};
 pub use metadata::{
-    MetadataBroker, MetadataHead, MetadataPartition, MetadataRequest, MetadataRequestTopic, MetadataTopic,
-    MetadataWriter, OPERATIONS_NOT_ASKED,
+    AUTHORIZED_OPERATIONS_OMITTED, MetadataBroker, MetadataHead, MetadataPartition, MetadataRequest,
+    MetadataRequestTopic, MetadataTopic, MetadataWriter,
 };
 pub use metadata_response::{BrokerListing, MetadataResponse, PartitionListing, TopicListing};
 pub use produce::{
@@ -89,3 +89,7 @@ pub use uuid::Uuid;
 
 /// The metadata log's own directory; never a topic.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED;

@@ -27,7 +27,7 @@ const NULL_NAME_IN_RESPONSE_FROM: i16 = 12;
 pub(super) const ERROR_CODE_FROM: i16 = 13;
 
 /// Value of an authorized operations field when the client did not request it.
-pub const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
+pub const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// A Metadata request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,7 +187,7 @@ pub struct MetadataTopic<'a> {
     pub topic_id: Uuid,
     /// Whether this is an internal topic; from version 1.
     pub is_internal: bool,
-    /// Bit field of the client's authorized operations, or [`OPERATIONS_NOT_ASKED`]; from version 8.
+    /// Bit field of the client's authorized operations, or [`AUTHORIZED_OPERATIONS_OMITTED`]; from version 8.
     pub authorized_operations: i32,
     /// Number of partitions that will be written.
     pub partition_count: usize,

@@ -3,8 +3,8 @@
 use super::api::ApiKey;
 use super::error::ErrorCode;
 use super::metadata::{
-    AUTHORIZED_OPERATIONS_FROM, CLUSTER_ID_FROM, CLUSTER_OPERATIONS_UNTIL, ERROR_CODE_FROM,
-    LEADER_EPOCH_FROM, NULL_MEANS_ALL_FROM, OFFLINE_REPLICAS_FROM, OPERATIONS_NOT_ASKED, THROTTLE_FROM,
+    AUTHORIZED_OPERATIONS_FROM, AUTHORIZED_OPERATIONS_OMITTED, CLUSTER_ID_FROM, CLUSTER_OPERATIONS_UNTIL,
+    ERROR_CODE_FROM, LEADER_EPOCH_FROM, NULL_MEANS_ALL_FROM, OFFLINE_REPLICAS_FROM, THROTTLE_FROM,
     TOPIC_ID_FROM,
 };
 use super::wire::{FrameReader, Reader, WireError};
@@ -92,7 +92,8 @@ impl MetadataResponse {
         let topics = frame.array(2 + 1 + 1, |frame| TopicListing::decode(frame, version))?;
         frame.read(|reader| {
             let has_operations = (AUTHORIZED_OPERATIONS_FROM..=CLUSTER_OPERATIONS_UNTIL).contains(&version);
-            let cluster_operations = if has_operations { reader.i32()? } else { OPERATIONS_NOT_ASKED };
+            let cluster_operations =
+                if has_operations { reader.i32()? } else { AUTHORIZED_OPERATIONS_OMITTED };
             let error = if version >= ERROR_CODE_FROM { reader.i16()? } else { 0 };
             reader.end_struct()?;
             let error = ErrorCode::from_wire(error);
@@ -139,7 +140,8 @@ impl TopicListing {
                 partitions.push(PartitionListing::decode(reader, version)?);
             }
             let has_operations = version >= AUTHORIZED_OPERATIONS_FROM;
-            let authorized_operations = if has_operations { reader.i32()? } else { OPERATIONS_NOT_ASKED };
+            let authorized_operations =
+                if has_operations { reader.i32()? } else { AUTHORIZED_OPERATIONS_OMITTED };
             reader.end_struct()?;
             Ok(Self { error, name, topic_id, is_internal, partitions, authorized_operations })
         })

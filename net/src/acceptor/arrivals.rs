@@ -1,7 +1,7 @@
 //! Connection rate limiting: pauses listeners, and holds throttled connections for a delay before closing
 //! them.
 //!
-//! The caller supplies the rates ([`Arrivals`]). Nothing here blocks: a paused listener leaves its
+//! The caller supplies the rates ([`ConnectionRateLimiter`]). Nothing here blocks: a paused listener leaves its
 //! connections in the listen backlog while the other listeners are served.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use super::ConnectionLimits;
 const HELD_MAX: usize = 100;
 
 /// Supplies the connection rate limits. Called on the acceptor thread for each connection.
-pub trait Arrivals: Send {
+pub trait ConnectionRateLimiter: Send {
     /// Returns how many milliseconds this listener must pause before it accepts a connection.
     fn rest_ms(&mut self, listener: &str, now_ms: u64) -> u64;
 
@@ -40,7 +40,7 @@ pub trait Arrivals: Send {
 #[derive(Clone, Copy, Debug)]
 pub struct Unlimited;
 
-impl Arrivals for Unlimited {
+impl ConnectionRateLimiter for Unlimited {
     fn rest_ms(&mut self, _: &str, _: u64) -> u64 {
         0
     }

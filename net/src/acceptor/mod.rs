@@ -25,12 +25,12 @@ use socket2::{SockRef, Socket, TcpKeepalive};
 use self::arrivals::Held;
 use crate::rt::clock;
 use crate::rt::mailbox::{Full, Sender};
-use crate::rt::seldom::Seldom;
+use crate::rt::rate_limit::LogRateLimit;
 
 mod arrivals;
 mod port;
 
-pub use arrivals::{Arrivals, Unlimited};
+pub use arrivals::{ConnectionRateLimiter, Unlimited};
 pub use port::{BindError, BoundListener, ListenerConfig, ReservedPort, bind, reserve};
 
 /// Time to pause when the process is out of file descriptors, or when every shard's mailbox is full.
@@ -210,7 +210,7 @@ impl Acceptor {
         listeners: Vec<BoundListener>,
         shards: Vec<Sender<Accepted>>,
         limits: ConnectionLimits,
-        arrivals: Box<dyn Arrivals>,
+        arrivals: Box<dyn ConnectionRateLimiter>,
         stats: Arc<AcceptorStats>,
     ) -> io::Result<Self> {
         assert!(!shards.is_empty(), "an acceptor needs a shard");
@@ -226,8 +226,8 @@ impl Acceptor {
             next_listener: 0,
             next_shard: 0,
             next_id: 1,
-            refusal: Seldom::default(),
-            shortage: Seldom::default(),
+            refusal: LogRateLimit::default(),
+            shortage: LogRateLimit::default(),
             stop: stop.clone(),
             gate: gate.clone(),
             stats: stats.clone(),
@@ -271,15 +271,15 @@ struct AcceptLoop {
     places: Vec<Arc<usize>>,
     listeners: Vec<BoundListener>,
     shards: Vec<Sender<Accepted>>,
-    arrivals: Box<dyn Arrivals>,
+    arrivals: Box<dyn ConnectionRateLimiter>,
     held: Held,
     /// The listener to serve first, so that listeners share a limited connection rate fairly.
     next_listener: usize,
     next_shard: usize,
     next_id: u64,
     /// Rate limits for the warnings about refused connections and about running out of file descriptors.
-    refusal: Seldom,
-    shortage: Seldom,
+    refusal: LogRateLimit,
+    shortage: LogRateLimit,
     stop: Arc<Stop>,
     gate: Arc<Gate>,
     stats: Arc<AcceptorStats>,
@@ -423,6 +423,10 @@ impl AcceptLoop {
 fn is_shortage(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::ConnectionRateLimiter as Arrivals;
 
 #[cfg(test)]
 mod tests;

@@ -107,7 +107,7 @@ struct Slowly {
     has_come: bool,
 }
 
-impl Arrivals for Slowly {
+impl ConnectionRateLimiter for Slowly {
     fn rest_ms(&mut self, listener: &str, _: u64) -> u64 {
         if listener == "PLAINTEXT" { 3_600_000 } else { 0 }
     }

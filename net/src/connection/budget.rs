@@ -19,7 +19,7 @@ pub(super) struct Budget {
     limit_bytes: usize,
     used_bytes: Cell<usize>,
     /// Bytes held by in-flight requests, which are freed when those requests complete.
-    answering_bytes: Cell<usize>,
+    in_flight_bytes: Cell<usize>,
     overdraft: Cell<Option<u64>>,
     waiting: RefCell<Vec<Rc<Event>>>,
 }
@@ -29,7 +29,7 @@ impl Budget {
         Self {
             limit_bytes,
             used_bytes: Cell::new(0),
-            answering_bytes: Cell::new(0),
+            in_flight_bytes: Cell::new(0),
             overdraft: Cell::new(None),
             waiting: RefCell::default(),
         }
@@ -40,7 +40,7 @@ impl Budget {
         if self.used_bytes.get() < self.limit_bytes || self.overdraft.get() == Some(connection) {
             return true;
         }
-        if self.answering_bytes.get() == 0 && self.overdraft.get().is_none() {
+        if self.in_flight_bytes.get() == 0 && self.overdraft.get().is_none() {
             // Only a connection that is partway through a frame gets the overdraft. Between frames, a client
             // may stay idle for a long time, and no other connection could use the overdraft in the meantime.
             self.overdraft.set(is_within_frame.then_some(connection));
@@ -70,14 +70,14 @@ impl Budget {
     /// Charges the budget for a request that starts, and ends the connection's overdraft.
     pub(super) fn start(&self, connection: u64, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() + bytes);
-        self.answering_bytes.set(self.answering_bytes.get() + bytes);
+        self.in_flight_bytes.set(self.in_flight_bytes.get() + bytes);
         self.end_overdraft(connection);
     }
 
     /// Releases the memory of a completed request.
     pub(super) fn finish(&self, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() - bytes);
-        self.answering_bytes.set(self.answering_bytes.get() - bytes);
+        self.in_flight_bytes.set(self.in_flight_bytes.get() - bytes);
         self.wake();
     }
 

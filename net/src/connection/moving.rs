@@ -27,7 +27,7 @@ use crate::acceptor::Permit;
 use crate::frame_reader::FrameReader;
 use crate::rt::mailbox::{Full, Receiver, Sender};
 use crate::rt::socket::Socket;
-use crate::rt::transport::{TlsParcel, Transport};
+use crate::rt::transport::{MovedTls, Transport};
 
 /// Bytes that have been received but not yet dispatched as a request.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Unread {
 pub struct Moved<C> {
     pub(super) info: ConnectionInfo,
     pub(super) socket: OwnedFd,
-    pub(super) security: TlsParcel,
+    pub(super) security: MovedTls,
     pub(super) permit: Permit,
     pub(super) unread: Unread,
     /// The service's per-connection state.
@@ -106,7 +106,7 @@ impl<S: Service> Connections<S> {
 
     /// Sends a connection to its target shard. Returns the connection as the error if that shard cannot
     /// accept it.
-    pub(super) fn send_away(
+    pub(super) fn move_to_shard(
         &self,
         shared: &Shared,
         mut moved: Moved<S::Connection>,
@@ -127,7 +127,7 @@ impl<S: Service> Connections<S> {
 /// Packs the transferable state of `shared` together with the state that the connection's task owns.
 pub(super) fn pack<C>(
     shared: &Shared,
-    (socket, security): (OwnedFd, TlsParcel),
+    (socket, security): (OwnedFd, MovedTls),
     permit: Permit,
     connection: C,
     unread: Unread,

@@ -21,23 +21,23 @@ use super::{Call, CloseReason, Service};
 use crate::rt::clock;
 use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::scratch::Scratch;
-use crate::rt::transport::{BYTES_PER_TURN, TlsFailure, Transport};
+use crate::rt::transport::{BYTES_PER_YIELD, TlsFailure, Transport};
 
 /// Number of consecutive reads after which a connection yields to the other tasks of its shard.
-const READS_PER_TURN: usize = 16;
+const READS_PER_YIELD: usize = 16;
 /// Time that a moving connection waits for its outstanding responses before the move is cancelled. Longer
 /// than a consumer's fetch wait (half a second by default), but short enough that clients do not notice.
-const LEAVE_WAIT: Duration = Duration::from_secs(2);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Per-shard memory budget for unauthenticated clients. It is separate from the request budget, so that they
 /// cannot block other clients. If the budget is exceeded, an unauthenticated connection that needs more
-/// memory is closed. A connection that holds more than a typical authentication needs (`LOGIN_BYTES_USUAL`)
+/// memory is closed. A connection that holds more than a typical authentication needs (`AUTHENTICATION_BYTES_TYPICAL`)
 /// is already closed when half of the budget is exceeded.
-const STRANGERS_BYTES_MAX: usize = 64 << 20;
-const LOGIN_BYTES_USUAL: usize = 32 << 10;
+const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 20;
+const AUTHENTICATION_BYTES_TYPICAL: usize = 32 << 10;
 /// Minimum number of bytes charged for an unauthenticated client. This also limits the number of such
 /// clients.
-const STRANGER_BYTES_MIN: usize = 4 << 10;
+const UNAUTHENTICATED_CHARGE_MIN: usize = 4 << 10;
 
 /// Reads one connection until it closes.
 pub(super) struct Reader<'a, S: Service> {
@@ -51,7 +51,7 @@ pub(super) struct Reader<'a, S: Service> {
     /// Bytes charged to the request memory budget.
     charged_bytes: usize,
     /// Bytes charged to the budget for unauthenticated clients.
-    stranger_bytes: usize,
+    unauthenticated_bytes: usize,
     /// Number of receives since the connection last waited, and their total bytes.
     reads: usize,
     read_bytes: usize,
@@ -77,11 +77,11 @@ impl<'a, S: Service> Reader<'a, S> {
             counters,
             unread,
             charged_bytes: 0,
-            stranger_bytes: 0,
+            unauthenticated_bytes: 0,
             reads: 0,
             read_bytes: 0,
         };
-        reader.look_at_client();
+        reader.apply_frame_limit();
         reader.settle();
         reader
     }
@@ -123,7 +123,7 @@ impl<'a, S: Service> Reader<'a, S> {
             self.wait_for_memory().await;
             poll_fn(|context| self.poll_receive(context)).await?;
             self.reads += 1;
-            if self.reads == READS_PER_TURN || self.read_bytes >= BYTES_PER_TURN {
+            if self.reads == READS_PER_YIELD || self.read_bytes >= BYTES_PER_YIELD {
                 (self.reads, self.read_bytes) = (0, 0);
                 yield_now().await;
             }
@@ -139,25 +139,25 @@ impl<'a, S: Service> Reader<'a, S> {
         if self.receive_direct()? {
             return Poll::Ready(Ok(()));
         }
-        let ending = pin!(self.shared.ending_asked.wait());
+        let ending = pin!(self.shared.close_requested.wait());
         if ending.poll(context).is_ready() {
             return Poll::Ready(Ok(()));
         }
         let scratch = self.scratch;
         scratch.with(|buffer| match self.socket.poll_read(context, buffer) {
-            Poll::Pending if self.shared.closes_when_dry() && self.socket.is_dry() => {
+            Poll::Pending if self.shared.closes_when_drained() && self.socket.has_nothing_to_read() => {
                 Poll::Ready(Err(CloseReason::Shutdown))
             }
             Poll::Pending => {
                 // A TLS handshake can complete without yielding application data.
-                self.meet_client()?;
+                self.update_authentication()?;
                 (self.reads, self.read_bytes) = (0, 0);
                 Poll::Pending
             }
             Poll::Ready(Ok(0)) => Poll::Ready(Err(CloseReason::Client)),
             Poll::Ready(Ok(count)) => {
                 self.note_received(count);
-                self.meet_client()?;
+                self.update_authentication()?;
                 let consumed = self.absorb(&buffer[..count])?;
                 self.unread.rest.extend_from_slice(&buffer[consumed..count]);
                 self.settle();
@@ -193,18 +193,18 @@ impl<'a, S: Service> Reader<'a, S> {
 
     /// Passes the client's certificates to the service before the first frame of a TLS connection, and
     /// updates the authentication state. The smaller frame limit applies until the client has authenticated.
-    fn meet_client(&mut self) -> Result<(), CloseReason> {
+    fn update_authentication(&mut self) -> Result<(), CloseReason> {
         if let Some(certificates) = self.socket.take_peer() {
             self.service.secured(self.connection, certificates)?;
         }
         if self.shared.is_stranger.get() {
-            self.look_at_client();
+            self.apply_frame_limit();
             self.settle();
         }
         Ok(())
     }
 
-    fn look_at_client(&mut self) {
+    fn apply_frame_limit(&mut self) {
         let is_stranger = self.service.is_stranger(self.connection);
         self.shared.is_stranger.set(is_stranger);
         let config = &self.shared.config;
@@ -270,11 +270,11 @@ impl<'a, S: Service> Reader<'a, S> {
     async fn wait_to_leave(&self) {
         let ended = async {
             while self.shared.ending().is_none() {
-                self.shared.ending_asked.wait().await;
+                self.shared.close_requested.wait().await;
             }
         };
         let too_long = async {
-            sleep(LEAVE_WAIT).await;
+            sleep(MOVE_TIMEOUT).await;
             self.shared.stay();
         };
         or(ended, too_long).await;
@@ -295,14 +295,18 @@ impl<'a, S: Service> Reader<'a, S> {
         let bytes = self.unread.held_bytes() + self.socket.held_bytes();
         let is_stranger = self.shared.is_stranger.get();
         self.charge(if is_stranger { 0 } else { bytes });
-        self.charge_stranger(if is_stranger { bytes.max(STRANGER_BYTES_MIN) } else { 0 });
+        self.charge_unauthenticated(if is_stranger { bytes.max(UNAUTHENTICATED_CHARGE_MIN) } else { 0 });
     }
 
-    fn charge_stranger(&mut self, bytes: usize) {
-        let before = std::mem::replace(&mut self.stranger_bytes, bytes);
-        let all = self.counters.stranger_bytes.get() - before + bytes;
-        self.counters.stranger_bytes.set(all);
-        let most = if bytes > LOGIN_BYTES_USUAL { STRANGERS_BYTES_MAX / 2 } else { STRANGERS_BYTES_MAX };
+    fn charge_unauthenticated(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.unauthenticated_bytes, bytes);
+        let all = self.counters.unauthenticated_bytes.get() - before + bytes;
+        self.counters.unauthenticated_bytes.set(all);
+        let most = if bytes > AUTHENTICATION_BYTES_TYPICAL {
+            UNAUTHENTICATED_BYTES_MAX / 2
+        } else {
+            UNAUTHENTICATED_BYTES_MAX
+        };
         if bytes > before && all > most {
             self.shared.end(Ending::Now, CloseReason::Crowded);
         }
@@ -341,7 +345,7 @@ impl<S: Service> Drop for Reader<'_, S> {
     /// Releases the connection's share of the budgets, however the connection ends.
     fn drop(&mut self) {
         self.charge(0);
-        self.charge_stranger(0);
+        self.charge_unauthenticated(0);
         self.shared.budget.end_overdraft(self.shared.info.id);
     }
 }

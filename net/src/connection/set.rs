@@ -24,11 +24,11 @@ use crate::rt::transport::Transport;
 
 /// Maximum interval between checks for idle connections.
 const SWEEP_MS_MAX: u64 = 1_000;
-/// At shutdown, a connection that has been idle for `STILL_MS` is closed, because its client is unlikely to
-/// be sending a request at that moment. A connection that is never idle is closed after `RESTLESS`, once its
+/// At shutdown, a connection that has been idle for `SHUTDOWN_IDLE_MS` is closed, because its client is unlikely to
+/// be sending a request at that moment. A connection that is never idle is closed after `BUSY_CLOSE_AFTER`, once its
 /// requests have been answered.
-const STILL_MS: u64 = 100;
-const RESTLESS: Duration = Duration::from_millis(500);
+const SHUTDOWN_IDLE_MS: u64 = 100;
+const BUSY_CLOSE_AFTER: Duration = Duration::from_millis(500);
 /// Interval between checks for idle connections at shutdown.
 const LOOK: Duration = Duration::from_millis(10);
 /// If other connections are waiting for memory, a connection that stalls partway through a frame is closed
@@ -59,7 +59,7 @@ pub(super) struct Counters {
     requests: Cell<u64>,
     arrivals: Cell<u64>,
     /// Bytes held by unauthenticated clients.
-    pub(super) stranger_bytes: Cell<usize>,
+    pub(super) unauthenticated_bytes: Cell<usize>,
 }
 
 impl Counters {
@@ -234,8 +234,10 @@ impl<S: Service> Connections<S> {
                 break;
             }
             let open: Vec<_> = self.open.borrow().values().cloned().collect();
-            let is_due = |shared: &Rc<Shared>| elapsed >= RESTLESS || shared.has_been_still(now_ms, STILL_MS);
-            open.iter().filter(|shared| is_due(shared)).for_each(|shared| shared.close_when_dry());
+            let is_due = |shared: &Rc<Shared>| {
+                elapsed >= BUSY_CLOSE_AFTER || shared.has_been_idle(now_ms, SHUTDOWN_IDLE_MS)
+            };
+            open.iter().filter(|shared| is_due(shared)).for_each(|shared| shared.close_when_drained());
             let pause = async {
                 sleep(LOOK).await;
             };
@@ -344,7 +346,7 @@ async fn serve_one<S: Service>(
             continue;
         };
         let way = (duplicate, socket.take_security());
-        match set.send_away(&shared, moving::pack(&shared, way, permit, connection, unread)) {
+        match set.move_to_shard(&shared, moving::pack(&shared, way, permit, connection, unread)) {
             Ok(()) => return set.forget(&shared),
             Err(back) => {
                 shared.stay();

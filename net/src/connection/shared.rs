@@ -39,12 +39,12 @@ pub(super) struct Shared {
     pub(super) answered: Event,
     /// Two events that signal a requested close. The first wakes the read side while it waits for data. The
     /// second wakes the write side while it waits on a full socket.
-    pub(super) ending_asked: Event,
-    pub(super) ending_asked_of_writer: Event,
+    pub(super) close_requested: Event,
+    pub(super) writer_close_requested: Event,
     ending: Cell<Option<Ending>>,
     reason: RefCell<Option<CloseReason>>,
     /// Whether to close once there is nothing left to read.
-    closes_when_dry: Cell<bool>,
+    closes_when_drained: Cell<bool>,
     /// The shard to move to once all responses have been sent.
     leaving: Cell<Option<usize>>,
     pub(super) muted_until_ms: Cell<u64>,
@@ -74,11 +74,11 @@ impl Shared {
             out,
             progress: Rc::default(),
             answered: Event::new(),
-            ending_asked: Event::new(),
-            ending_asked_of_writer: Event::new(),
+            close_requested: Event::new(),
+            writer_close_requested: Event::new(),
             ending: Cell::new(None),
             reason: RefCell::new(None),
-            closes_when_dry: Cell::new(false),
+            closes_when_drained: Cell::new(false),
             leaving: Cell::new(None),
             muted_until_ms: Cell::new(0),
             last_activity_ms: Cell::new(clock::monotonic_ms()),
@@ -94,26 +94,26 @@ impl Shared {
         self.reason.borrow_mut().get_or_insert(reason);
         if self.ending.get() < Some(ending) {
             self.ending.set(Some(ending));
-            self.ending_asked.notify();
-            self.ending_asked_of_writer.notify();
+            self.close_requested.notify();
+            self.writer_close_requested.notify();
             self.progress.notify();
             self.answered.notify();
         }
     }
 
     /// Requests a close at shutdown, after the requests that have already arrived are read and answered.
-    pub(super) fn close_when_dry(&self) {
-        if !self.closes_when_dry.replace(true) {
-            self.ending_asked.notify();
+    pub(super) fn close_when_drained(&self) {
+        if !self.closes_when_drained.replace(true) {
+            self.close_requested.notify();
         }
     }
 
-    pub(super) fn closes_when_dry(&self) -> bool {
-        self.closes_when_dry.get()
+    pub(super) fn closes_when_drained(&self) -> bool {
+        self.closes_when_drained.get()
     }
 
     /// Whether nothing is in flight and nothing has been sent or received for `still_ms`.
-    pub(super) fn has_been_still(&self, now_ms: u64, still_ms: u64) -> bool {
+    pub(super) fn has_been_idle(&self, now_ms: u64, still_ms: u64) -> bool {
         let is_quiet = self.pipeline.borrow().is_empty() && self.out.borrow().is_empty();
         is_quiet && !self.within_frame.get() && self.last_activity_ms.get() + still_ms <= now_ms
     }

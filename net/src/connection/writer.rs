@@ -106,7 +106,7 @@ async fn send(shared: &Shared, socket: &Transport, counters: &Counters) -> std::
     let sending = poll_fn(|context| {
         // Poll the event until it is pending, only to register the waker. Whether a close was requested is
         // read from `ending`.
-        while pin!(shared.ending_asked_of_writer.wait()).poll(context).is_ready() {}
+        while pin!(shared.writer_close_requested.wait()).poll(context).is_ready() {}
         if shared.ending() == Some(Ending::Now) {
             return Poll::Ready(Ok(0));
         }

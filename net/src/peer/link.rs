@@ -22,13 +22,14 @@ use futures_lite::future::or;
 use super::backoff::Backoff;
 use super::frame::{Frame, PIECES_FROM};
 use super::handshake::{
-    Greeting, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal, RefusalCode,
+    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal,
+    RefusalCode,
 };
 use super::pieces::{Pieces, is_long};
 use super::queue::{NotSent, NotSentReason, SendQueue};
 use super::registry::{Admission, Claim, Direction, Registry};
 use super::resolve::resolve;
-use super::security::{BROKEN_OFF, host_of};
+use super::security::{TLS_HANDSHAKE_ABORTED, host_of};
 use super::session::{FrameReceiver, Session, down, within};
 use super::targets::{Failure, Targets};
 use super::{DownReason, PeerConfig, PeerInfo};
@@ -220,9 +221,9 @@ impl Link {
 
 /// Aborted TLS handshakes are logged only if the other node keeps aborting them for this long. A node that is
 /// shutting down also aborts handshakes, so only persistent aborts indicate that the node uses plaintext.
-const BROKEN_OFF_AFTER_MS: u64 = 10_000;
+const LOG_TLS_ABORTS_AFTER_MS: u64 = 10_000;
 /// The name used for the remote node in log messages about refused connections.
-const THE_OTHER: &str = "the other node";
+const REMOTE_NODE: &str = "the other node";
 
 impl Core {
     fn count(&self, change: impl FnOnce(&mut LinkStats)) {
@@ -231,13 +232,13 @@ impl Core {
         self.stats.set(stats);
     }
 
-    fn greeting(&self) -> Greeting {
+    fn greeting(&self) -> HandshakeMessage {
         let ours = self.registry.greeting();
-        Greeting { source_shard: self.source_shard, dialled_node: self.node, ..ours }
+        HandshakeMessage { source_shard: self.source_shard, dialled_node: self.node, ..ours }
     }
 
     fn log_refusal(&self, address: &str, refusal: &Refusal, by: &'static str) {
-        if by == THE_OTHER && refusal.code == RefusalCode::Removed {
+        if by == REMOTE_NODE && refusal.code == RefusalCode::Removed {
             // The receiver of the `Down` event logs this refusal once, rather than once for each node.
             return;
         }
@@ -247,17 +248,17 @@ impl Core {
     }
 
     fn log_insecure(&self, address: &str, reason: &DownReason) {
-        let is_broken_off = matches!(reason, DownReason::Security(text) if text == BROKEN_OFF);
-        let wait_ms = if is_broken_off { BROKEN_OFF_AFTER_MS } else { 0 };
+        let is_broken_off = matches!(reason, DownReason::Security(text) if text == TLS_HANDSHAKE_ABORTED);
+        let wait_ms = if is_broken_off { LOG_TLS_ABORTS_AFTER_MS } else { 0 };
         let (code, now_ms) = (RefusalCode::Untrusted, clock::monotonic_ms());
-        if self.registry.is_news_after(wait_ms, self.node, Direction::Out, code, now_ms) {
+        if self.registry.should_log_refusal_after(wait_ms, self.node, Direction::Out, code, now_ms) {
             tracing::error!(node = self.node, address, %reason, "cannot establish TLS on a peer connection");
         }
     }
 
     fn log_down(&self, address: &str, was_up: bool, reason: &DownReason) {
         match reason {
-            DownReason::RefusedByPeer(refusal) => self.log_refusal(address, refusal, THE_OTHER),
+            DownReason::RefusedByPeer(refusal) => self.log_refusal(address, refusal, REMOTE_NODE),
             DownReason::RefusedByUs(refusal) => self.log_refusal(address, refusal, "this node"),
             DownReason::Security(_) => self.log_insecure(address, reason),
             reason => {
@@ -428,7 +429,7 @@ async fn connect(
         Ok((session, theirs))
     };
     let (session, theirs) = within(core.config.handshake_ms, greeting).await?;
-    let recognised = core.registry.recognise(&session.socket, &theirs, Some(host));
+    let recognised = core.registry.verify_identity(&session.socket, &theirs, Some(host));
     let version = match recognised.and_then(|()| core.registry.judge(Some(core.node), &theirs)) {
         Ok(version) => version,
         Err(refusal) => {
@@ -472,14 +473,14 @@ async fn greet(
     session: &Session,
     receiver: &mut FrameReceiver,
     scratch: &Scratch,
-) -> Result<Greeting, DownReason> {
+) -> Result<HandshakeMessage, DownReason> {
     session.enqueue_control(core.greeting().to_frame(KIND_HELLO));
     // Ignore a send error. If the peer closed the connection, the data that it sent first explains the
     // failure better.
     let _ = session.flush().await;
     let frame = receiver.next(session, scratch).await?;
     match frame.kind {
-        KIND_WELCOME => Greeting::from_frame(&frame).map_err(DownReason::RefusedByUs),
+        KIND_WELCOME => HandshakeMessage::from_frame(&frame).map_err(DownReason::RefusedByUs),
         KIND_REFUSAL => Err(DownReason::RefusedByPeer(Refusal::from_frame(&frame))),
         _ => Err(DownReason::Protocol("unexpected frame in response to the handshake")),
     }

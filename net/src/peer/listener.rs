@@ -19,7 +19,7 @@ use futures_lite::future::or;
 
 use super::frame::{Frame, FrameError, KIND_PIECE};
 use super::handshake::{
-    Greeting, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal,
+    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME, Refusal,
 };
 use super::link::{ADMISSION_RETRY, Held};
 use super::pieces::Joiner;
@@ -33,7 +33,7 @@ use crate::rt::executor::{sleep, spawn, yield_now};
 use crate::rt::mailbox::{Receiver, Sender};
 use crate::rt::scratch::Scratch;
 use crate::rt::socket::Socket;
-use crate::rt::transport::{BYTES_PER_TURN, TlsParcel, Transport};
+use crate::rt::transport::{BYTES_PER_YIELD, MovedTls, Transport};
 
 /// Maximum number of connections on the raft port, enough for sixteen nodes with 256 shards each. A
 /// connection that does not complete the handshake in time is closed and frees its slot.
@@ -41,7 +41,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 /// Interval after which a full sink is retried, even without a call to [`IncomingLinks::resume`].
 const SINK_RETRY: Duration = Duration::from_millis(10);
 /// Number of consecutive frames after which a connection yields to the other tasks of its shard.
-const FRAMES_PER_TURN: usize = 256;
+const FRAMES_PER_YIELD: usize = 256;
 
 /// Receives the frames that arrive on a shard.
 pub trait FrameSink: 'static {
@@ -77,9 +77,9 @@ pub trait FrameSink: 'static {
 /// thread.
 pub struct MovedLink {
     accepted: Accepted,
-    security: TlsParcel,
+    security: MovedTls,
     receiver: FrameReceiver,
-    theirs: Greeting,
+    theirs: HandshakeMessage,
 }
 
 impl fmt::Debug for MovedLink {
@@ -294,7 +294,7 @@ async fn read_handshake<S: FrameSink>(
         if frame.kind != KIND_HELLO {
             return Err(DownReason::Protocol("the first frame is not a handshake"));
         }
-        Greeting::from_frame(&frame).map_err(DownReason::RefusedByUs)
+        HandshakeMessage::from_frame(&frame).map_err(DownReason::RefusedByUs)
     });
     let read = or(reading, until_stopped(stop)).await;
     match read.and_then(|theirs| Ok((theirs, session.socket.duplicate().map_err(|error| down(&error))?))) {
@@ -367,7 +367,7 @@ fn turn_away<S: FrameSink>(links: &IncomingLinks<S>, session: Session, peer: Soc
             session.socket.finish();
         }
         DownReason::Security(_) => {
-            if links.registry.security().tells_of_strangers() {
+            if links.registry.security().should_log_unidentified_peer() {
                 tracing::warn!(%peer, %reason, "connection on the raft port closed");
             }
             session.socket.finish();
@@ -384,7 +384,7 @@ async fn greet<S: FrameSink>(
     links: &IncomingLinks<S>,
     session: &Session,
     receiver: &mut FrameReceiver,
-    theirs: Greeting,
+    theirs: HandshakeMessage,
 ) -> Result<(PeerInfo, Held), DownReason> {
     let refused = |refusal: Refusal| {
         if links.registry.is_news(theirs.node, Direction::In, refusal.code, clock::monotonic_ms()) {
@@ -393,7 +393,7 @@ async fn greet<S: FrameSink>(
         DownReason::RefusedByUs(refusal)
     };
     // Authenticate first, so that an unauthenticated peer learns nothing about the cluster.
-    links.registry.recognise(&session.socket, &theirs, None).map_err(refused)?;
+    links.registry.verify_identity(&session.socket, &theirs, None).map_err(refused)?;
     let version = links.registry.judge(None, &theirs).map_err(refused)?;
     let held = loop {
         let timeout_ms = links.config.liveness.timeout_ms;
@@ -438,7 +438,7 @@ async fn receive<S: FrameSink>(
         };
         frames += 1;
         bytes += frame.wire_bytes();
-        if frames >= FRAMES_PER_TURN || bytes >= BYTES_PER_TURN {
+        if frames >= FRAMES_PER_YIELD || bytes >= BYTES_PER_YIELD {
             (frames, bytes) = (0, 0);
             yield_now().await;
         }

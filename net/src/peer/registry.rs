@@ -14,13 +14,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use uuid::Uuid;
 
-use super::handshake::{ClusterId, Greeting, Members, Refusal, RefusalCode, VERSION_MAX, VERSION_MIN, judge};
+use super::handshake::{
+    ClusterId, HandshakeMessage, Members, Refusal, RefusalCode, VERSION_MAX, VERSION_MIN, judge,
+};
 use super::security::LinkSecurity;
 use crate::rt::transport::Transport;
 
 /// Maximum number of logged refusals to remember, which limits the memory that unknown nodes can consume.
 /// When the limit is reached, all of them are forgotten and may be logged again.
-const SAID_MAX: usize = 256;
+const LOGGED_REFUSALS_MAX: usize = 256;
 
 /// A duplicate node id is logged only if it persists for this long. Right after a restart, the apparent
 /// duplicate is the node's previous process, whose connections have not closed yet.
@@ -28,7 +30,7 @@ const DUPLICATE_AFTER_MS: u64 = 5_000;
 
 /// A connection counts as established once it has received data for this long. After such a connection,
 /// earlier refusals for the node may be logged again.
-const HELD_MS: u64 = 1_000;
+const ESTABLISHED_AFTER_MS: u64 = 1_000;
 
 /// Which side dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,7 +95,7 @@ impl Claims {
         &mut self,
         direction: Direction,
         shard: u16,
-        theirs: &Greeting,
+        theirs: &HandshakeMessage,
         now_ms: u64,
         timeout_ms: u64,
     ) -> Admission {
@@ -175,7 +177,7 @@ pub struct Identity {
 
 #[derive(Debug)]
 struct State {
-    ours: Greeting,
+    ours: HandshakeMessage,
     members: Members,
     claims: Claims,
     said: BTreeMap<(i32, Direction, RefusalCode), Said>,
@@ -205,7 +207,7 @@ impl Registry {
     /// Like [`Self::new`], with the given security settings for peer connections.
     #[must_use]
     pub fn secured(identity: &Identity, members: Members, security: LinkSecurity) -> Arc<Self> {
-        let ours = Greeting {
+        let ours = HandshakeMessage {
             versions: (VERSION_MIN, VERSION_MAX),
             node: identity.node,
             directory: identity.directory,
@@ -247,16 +249,16 @@ impl Registry {
 
     /// Returns this node's handshake, as the listening side sends it.
     #[must_use]
-    pub fn greeting(&self) -> Greeting {
+    pub fn greeting(&self) -> HandshakeMessage {
         self.lock().ours.clone()
     }
 
     /// Verifies that the peer of a TLS connection is the node that it claims to be. `dialled` is the host
     /// that this node dialled, or `None` on the listening side.
-    pub(super) fn recognise(
+    pub(super) fn verify_identity(
         &self,
         transport: &Transport,
-        theirs: &Greeting,
+        theirs: &HandshakeMessage,
         dialled: Option<&str>,
     ) -> Result<(), Refusal> {
         if !transport.is_secured() {
@@ -268,10 +270,10 @@ impl Registry {
         if known.is_some() || dialled.is_some() {
             return Ok(());
         }
-        self.security.judge_newcomer(theirs, self.lock().members.hosts.values().map(|host| &**host))
+        self.security.check_new_node_host(theirs, self.lock().members.hosts.values().map(|host| &**host))
     }
 
-    pub(super) fn judge(&self, dialled: Option<i32>, theirs: &Greeting) -> Result<u16, Refusal> {
+    pub(super) fn judge(&self, dialled: Option<i32>, theirs: &HandshakeMessage) -> Result<u16, Refusal> {
         let state = self.lock();
         judge(&state.ours, &state.members, dialled, theirs)
     }
@@ -280,7 +282,7 @@ impl Registry {
         &self,
         direction: Direction,
         shard: u16,
-        theirs: &Greeting,
+        theirs: &HandshakeMessage,
         now_ms: u64,
         timeout_ms: u64,
     ) -> Admission {
@@ -293,7 +295,7 @@ impl Registry {
         // A connection that was refused right after its handshake does not count as established, so its
         // refusal is not logged again.
         let held_ms = claim.heard_ms.load(Ordering::Relaxed).saturating_sub(claim.admitted_ms);
-        if held_ms >= HELD_MS {
+        if held_ms >= ESTABLISHED_AFTER_MS {
             let (node, direction, _) = claim.key;
             state.said.retain(|key, _| (key.0, key.1) != (node, direction));
         }
@@ -304,11 +306,11 @@ impl Registry {
     /// attempt.
     pub(super) fn is_news(&self, node: i32, direction: Direction, code: RefusalCode, now_ms: u64) -> bool {
         let wait_ms = if code == RefusalCode::DuplicateNode { DUPLICATE_AFTER_MS } else { 0 };
-        self.is_news_after(wait_ms, node, direction, code, now_ms)
+        self.should_log_refusal_after(wait_ms, node, direction, code, now_ms)
     }
 
     /// Like `is_news`, for a refusal that is logged only after it has persisted for `wait_ms`.
-    pub(super) fn is_news_after(
+    pub(super) fn should_log_refusal_after(
         &self,
         wait_ms: u64,
         node: i32,
@@ -317,7 +319,7 @@ impl Registry {
         now_ms: u64,
     ) -> bool {
         let mut state = self.lock();
-        if state.said.len() >= SAID_MAX {
+        if state.said.len() >= LOGGED_REFUSALS_MAX {
             state.said.clear();
         }
         let said =
@@ -336,8 +338,8 @@ impl Registry {
 mod tests {
     use super::*;
 
-    fn greeting(node: i32, directory: u128, incarnation: u64) -> Greeting {
-        Greeting {
+    fn greeting(node: i32, directory: u128, incarnation: u64) -> HandshakeMessage {
+        HandshakeMessage {
             versions: (1, 1),
             node,
             directory: Uuid::from_u128(directory),
@@ -363,19 +365,19 @@ mod tests {
         Registry::new(&identity, Members { admits_strangers: true, ..Members::default() })
     }
 
-    fn admit(claims: &mut Claims, shard: u16, theirs: &Greeting, now_ms: u64) -> Admission {
+    fn admit(claims: &mut Claims, shard: u16, theirs: &HandshakeMessage, now_ms: u64) -> Admission {
         claims.admit(Direction::In, shard, theirs, now_ms, 500)
     }
 
     #[test]
     fn older_node_is_refused_after_the_minimum_version_is_raised() {
         let registry = open_registry();
-        let older = Greeting { versions: (VERSION_MIN, VERSION_MAX - 1), ..greeting(2, 20, 7) };
+        let older = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX - 1), ..greeting(2, 20, 7) };
         assert_eq!(registry.judge(None, &older), Ok(VERSION_MAX - 1));
         registry.refuse_below(VERSION_MAX);
         let refusal = registry.judge(None, &older).unwrap_err();
         assert!(refusal.code == RefusalCode::Version && refusal.text.contains("upgrade the older one"));
-        let newer = Greeting { versions: (VERSION_MIN, VERSION_MAX + 1), ..older };
+        let newer = HandshakeMessage { versions: (VERSION_MIN, VERSION_MAX + 1), ..older };
         assert_eq!(registry.judge(None, &newer), Ok(VERSION_MAX));
     }
 
@@ -451,12 +453,12 @@ mod tests {
         for (now_ms, is_news) in [(0, false), (99, false), (100, true), (101, false)] {
             let code = RefusalCode::Untrusted;
             assert_eq!(
-                registry.is_news_after(100, 2, Direction::Out, code, now_ms),
+                registry.should_log_refusal_after(100, 2, Direction::Out, code, now_ms),
                 is_news,
                 "at {now_ms} ms"
             );
         }
-        for (heard_ms, is_news_again) in [(HELD_MS - 1, false), (HELD_MS, true)] {
+        for (heard_ms, is_news_again) in [(ESTABLISHED_AFTER_MS - 1, false), (ESTABLISHED_AFTER_MS, true)] {
             let admission = registry.admit(Direction::Out, 0, &greeting(2, 20, 1), 0, 500);
             let Admission::Admitted(claim) = admission else { panic!() };
             claim.heard(heard_ms);
@@ -466,6 +468,6 @@ mod tests {
         for node in 0..10_000 {
             registry.is_news(node, Direction::In, RefusalCode::Stranger, 0);
         }
-        assert!(registry.lock().said.len() <= SAID_MAX);
+        assert!(registry.lock().said.len() <= LOGGED_REFUSALS_MAX);
     }
 }

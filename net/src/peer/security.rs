@@ -10,7 +10,7 @@
 //!   certificates. The certificate must also be valid for the host of the node that the peer claims to be
 //!   ([`LinkSecurity::judge`]).
 //! - A new node must be on the host of a known node, or on a host that is allowed to join
-//!   ([`LinkSecurity::judge_newcomer`]).
+//!   ([`LinkSecurity::check_new_node_host`]).
 
 use std::fmt;
 use std::io;
@@ -22,9 +22,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 
 use super::DownReason;
-use super::handshake::{Greeting, Refusal, RefusalCode};
+use super::handshake::{HandshakeMessage, Refusal, RefusalCode};
 use super::session::{FrameReceiver, Session, down};
-use crate::rt::seldom::Seldom;
+use crate::rt::rate_limit::LogRateLimit;
 use crate::rt::socket::Socket;
 use crate::rt::transport::{HANDSHAKE_RECORD, TlsFailure, Transport};
 
@@ -61,7 +61,7 @@ pub type IsForHost = fn(&CertificateDer<'_>, &str) -> bool;
 pub struct LinkSecurity {
     secured: Option<Secured>,
     /// Rate limit for logging peers that are rejected before they have identified themselves.
-    strangers: Seldom,
+    strangers: LogRateLimit,
     /// Hosts from which new nodes may join.
     joining: Vec<String>,
 }
@@ -113,7 +113,7 @@ impl LinkSecurity {
     }
 
     /// Whether the rate limit allows logging the rejection of an unidentified peer.
-    pub(super) fn tells_of_strangers(&self) -> bool {
+    pub(super) fn should_log_unidentified_peer(&self) -> bool {
         self.strangers.is_due()
     }
 
@@ -137,7 +137,7 @@ impl LinkSecurity {
     pub(super) fn judge(
         &self,
         shown: Option<&CertificateDer<'_>>,
-        theirs: &Greeting,
+        theirs: &HandshakeMessage,
         known: Option<&str>,
         dialled: Option<&str>,
     ) -> Result<(), Refusal> {
@@ -163,9 +163,9 @@ impl LinkSecurity {
 
     /// Checks that an unknown node may join from its host. A valid certificate for that host is not enough,
     /// because the CA may also issue host certificates to applications, and a node has unrestricted access.
-    pub(super) fn judge_newcomer<'a>(
+    pub(super) fn check_new_node_host<'a>(
         &self,
-        theirs: &Greeting,
+        theirs: &HandshakeMessage,
         mut hosts_of_nodes: impl Iterator<Item = &'a str>,
     ) -> Result<(), Refusal> {
         let host = theirs.address.as_deref().map_or("", host_of).to_ascii_lowercase();
@@ -201,7 +201,7 @@ impl LinkSecurity {
                 Ok(())
             }
             Err(reason) => {
-                if matches!(reason, DownReason::RefusedByUs(_)) && self.tells_of_strangers() {
+                if matches!(reason, DownReason::RefusedByUs(_)) && self.should_log_unidentified_peer() {
                     tracing::error!(%peer, %reason, "peer connection refused");
                 }
                 Err(reason)
@@ -220,7 +220,7 @@ impl LinkSecurity {
             Ok(()) => Ok(transport),
             Err(error) => Err(match error.kind() {
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-                    DownReason::Security(BROKEN_OFF.to_owned())
+                    DownReason::Security(TLS_HANDSHAKE_ABORTED.to_owned())
                 }
                 _ => down(&error),
             }),
@@ -232,7 +232,7 @@ const TLS_TO_PLAIN: &str = "the dialling node uses TLS, but this node accepts on
      \"accept\" on this node before any node dials with TLS";
 const PLAIN_TO_TLS: &str = "the dialling node uses plaintext, but the listening node accepts only TLS: set links = \"dial\" on \
      both until every node uses TLS";
-pub(super) const BROKEN_OFF: &str = "the other node aborted the TLS handshake: if its peer connections use plaintext, set links = \
+pub(super) const TLS_HANDSHAKE_ABORTED: &str = "the other node aborted the TLS handshake: if its peer connections use plaintext, set links = \
      \"accept\" on that node first";
 
 pub(super) fn failed(failure: &TlsFailure) -> DownReason {

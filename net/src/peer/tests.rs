@@ -16,7 +16,9 @@ use uuid::Uuid;
 
 use super::backoff::BackoffConfig;
 use super::frame::{Decoder, Encoder};
-use super::handshake::{Greeting, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME};
+use super::handshake::{
+    HandshakeMessage, KIND_HELLO, KIND_KEEPALIVE, KIND_PROBE, KIND_REFUSAL, KIND_WELCOME,
+};
 use super::listener::IncomingStats;
 use super::liveness::LivenessConfig;
 use super::*;
@@ -234,7 +236,7 @@ impl Fake {
         self.stream.write_all(&bytes).unwrap();
     }
 
-    fn greet(&mut self, greeting: Greeting) -> Frame {
+    fn greet(&mut self, greeting: HandshakeMessage) -> Frame {
         self.send(greeting.to_frame(KIND_HELLO), 0);
         self.receive().expect("a response to the handshake")
     }
@@ -261,8 +263,8 @@ fn wire(frame: Frame, version: u16) -> Vec<u8> {
     bytes
 }
 
-fn greeting(node: i32) -> Greeting {
-    Greeting {
+fn greeting(node: i32) -> HandshakeMessage {
+    HandshakeMessage {
         versions: (1, 1),
         node,
         directory: Uuid::from_u128(node as u128),
@@ -487,7 +489,7 @@ fn dialling_side_can_refuse_and_sends_the_reason() {
 fn another_version_is_refused_in_a_frame_that_any_version_reads() {
     let one = Node::start(&identity(1), config());
     let mut fake = Fake::dial(one.address);
-    let answer = fake.greet(Greeting { versions: (90, 91), ..greeting(2) });
+    let answer = fake.greet(HandshakeMessage { versions: (90, 91), ..greeting(2) });
     assert_eq!(answer.kind, KIND_REFUSAL);
     assert_eq!(Refusal::from_frame(&answer).code, RefusalCode::Version);
     assert!(fake.receive().is_none());
@@ -499,7 +501,8 @@ fn a_second_node_with_an_id_in_use_is_refused_and_a_second_connection_replaces_t
     let mut first = Fake::dial(one.address);
     assert_eq!(first.greet(greeting(2)).kind, KIND_WELCOME);
     let mut rival = Fake::dial(one.address);
-    let answer = rival.greet(Greeting { incarnation: 6, directory: Uuid::from_u128(77), ..greeting(2) });
+    let answer =
+        rival.greet(HandshakeMessage { incarnation: 6, directory: Uuid::from_u128(77), ..greeting(2) });
     assert_eq!(Refusal::from_frame(&answer).code, RefusalCode::DuplicateNode);
     let mut second = Fake::dial(one.address);
     assert_eq!(second.greet(greeting(2)).kind, KIND_WELCOME);
@@ -598,10 +601,10 @@ fn dialled_node_that_stalls_or_falls_silent_times_out() {
     // The next node completes the handshake, then freezes like a stopped process.
     let mut fake = Fake::new(port.accept().unwrap().0);
     let hello = fake.receive().unwrap();
-    assert_eq!(Greeting::from_frame(&hello).unwrap().dialled_node, 2);
+    assert_eq!(HandshakeMessage::from_frame(&hello).unwrap().dialled_node, 2);
     // Measure from before the handshake, because this thread may learn late that the connection is up.
     let since = Instant::now();
-    fake.send(Greeting { source_shard: 0, dialled_node: 2, ..greeting(2) }.to_frame(KIND_WELCOME), 0);
+    fake.send(HandshakeMessage { source_shard: 0, dialled_node: 2, ..greeting(2) }.to_frame(KIND_WELCOME), 0);
     let peer = up(&events);
     assert_eq!((peer.node, peer.shard_count), (2, 2));
     assert_eq!(down(&events), DownReason::Silent);
@@ -641,7 +644,7 @@ fn live_node_answers_a_probe_and_disconnect_fails_it() {
         one.run(|shard| shard.link.as_ref().unwrap().probe().is_none()),
         "the peer connection is not up yet"
     );
-    fake.send(Greeting { source_shard: 0, dialled_node: 3, ..greeting(3) }.to_frame(KIND_WELCOME), 0);
+    fake.send(HandshakeMessage { source_shard: 0, dialled_node: 3, ..greeting(3) }.to_frame(KIND_WELCOME), 0);
     up(&events);
     let answer = probe(&one);
     let asked = fake.receive().expect("the probe");

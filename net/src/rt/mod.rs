@@ -30,4 +30,10 @@ pub(crate) mod socket;
 pub mod transport;
 pub mod writev;
 
-pub use chronik_text::seldom;
+pub use chronik_text::rate_limit;
+
+/// The former path of [`rate_limit`].
+#[doc(hidden)]
+pub mod seldom {
+    pub use super::rate_limit::LogRateLimit as Seldom;
+}

@@ -4,7 +4,7 @@
 //! this module.
 
 /// Installs a panic hook that aborts the process with SIGABRT after writing the message and backtrace.
-pub fn end_the_process() {
+pub fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
@@ -13,7 +13,7 @@ pub fn end_the_process() {
 }
 
 /// Guard that aborts the process if its thread panics. It works in any build profile, whether or not
-/// [`end_the_process`] was called.
+/// [`abort_on_panic`] was called.
 pub(super) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
@@ -23,6 +23,10 @@ impl Drop for AbortOnPanic {
         }
     }
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::abort_on_panic as end_the_process;
 
 #[cfg(test)]
 mod tests {
@@ -34,7 +38,7 @@ mod tests {
     #[test]
     fn a_panic_on_any_thread_ends_the_process() {
         if std::env::var_os(CHILD).is_some() {
-            super::end_the_process();
+            super::abort_on_panic();
             let outcome = std::thread::spawn(|| panic!("an invariant is broken")).join();
             unreachable!("the process is still running: {outcome:?}");
         }

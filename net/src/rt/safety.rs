@@ -113,12 +113,12 @@ impl Timekeeper {
     }
 }
 
-/// Records that a mailbox woke at `now_ns` after being signalled at `rung_ns`.
-pub(super) fn note_wake(rung_ns: u64, now_ns: u64) {
+/// Records that a mailbox woke at `now_ns` after being signalled at `signalled_ns`.
+pub(super) fn note_wake(signalled_ns: u64, now_ns: u64) {
     with(|keeper| {
         keeper.touch();
         let due_ns = keeper.due_ns.get();
-        if rung_ns + PROMPT_NS < due_ns && due_ns <= now_ns {
+        if signalled_ns + PROMPT_NS < due_ns && due_ns <= now_ns {
             keeper.rescues.set(keeper.rescues.get() + 1);
         }
     });

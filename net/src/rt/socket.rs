@@ -154,7 +154,7 @@ impl Socket {
     }
 
     /// Whether there is currently nothing to read, not even end-of-file.
-    pub(crate) fn is_dry(&self) -> bool {
+    pub(crate) fn has_nothing_to_read(&self) -> bool {
         let mut byte = [0u8];
         let peeked =
             self.with_descriptor(|socket| recv(socket, &mut byte[..], RecvFlags::PEEK | RecvFlags::DONTWAIT));

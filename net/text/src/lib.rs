@@ -1,10 +1,10 @@
 //! Text that people write or read. Used by both chronik programs, and has no dependencies.
 //!
 //! [`mod@file`] reads user-written files, [`path`] expands their paths, and [`suggest`] finds the name that a
-//! typo stands for. [`terminal`] makes text from clients safe to print, and [`seldom`] rate-limits warnings.
+//! typo stands for. [`terminal`] makes text from clients safe to print, and [`rate_limit`] rate-limits warnings.
 
 pub mod file;
 pub mod path;
-pub mod seldom;
+pub mod rate_limit;
 pub mod suggest;
 pub mod terminal;

@@ -23,7 +23,7 @@ impl Driver {
         if from == group.peer || !(is_own_entry || is_planted(Bug::CachedInOldTerm)) {
             return;
         }
-        let may_send = !group.is_paced(from) && !group.sated.contains(&from);
+        let may_send = !group.is_paced(from) && !group.backpressured_peers.contains(&from);
         let Some(progress) = group.node.raft.mut_prs().get_mut(from.0) else { return };
         // Free the follower's in-flight window here. If it were freed only by acknowledgements, which wait
         // for a sync, replication would be too slow.

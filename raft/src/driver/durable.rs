@@ -1,13 +1,13 @@
 //! Handles the completion of a WAL write.
 
-use chronik_wal::types::{PeerId, RaftGroupId, TurnNumber};
+use chronik_wal::types::{PeerId, RaftGroupId, WalWriteNumber};
 
 use super::{Driver, Outgoing};
 
 impl Driver {
     /// Records that every WAL write up to `turn` is durable. The next [`Driver::run_ready`] returns the
     /// messages that waited for these writes and the entries that are committed as a result.
-    pub fn on_durable(&mut self, turn: TurnNumber) {
+    pub fn on_durable(&mut self, turn: WalWriteNumber) {
         while let Some((awaited, group)) = self.awaited.front().copied() {
             if awaited > turn {
                 return;
@@ -19,7 +19,7 @@ impl Driver {
         }
     }
 
-    fn group_durable(&mut self, slot: usize, id: RaftGroupId, turn: TurnNumber) {
+    fn group_durable(&mut self, slot: usize, id: RaftGroupId, turn: WalWriteNumber) {
         let group = self.slots[slot].as_mut().expect("a referenced slot holds a group");
         group.flush_proposals();
         while let Some(front) = group.unpersisted.front() {
@@ -29,8 +29,8 @@ impl Driver {
             let done = group.unpersisted.pop_front().expect("the queue is not empty");
             group.durable_term = group.durable_term.max(done.term);
             group.node.on_persist_ready(done.number);
-            self.unheld.extend(done.held.into_iter().map(|mut message| {
-                group.mark_short(&mut message);
+            self.sendable_messages.extend(done.held.into_iter().map(|mut message| {
+                group.mark_backpressure(&mut message);
                 Outgoing { to: PeerId(message.to), group: id, message }
             }));
         }

@@ -26,7 +26,7 @@ use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
-use super::gate::{Cause, PLACE_MS};
+use super::gate::{Cause, PERMIT_MS};
 use crate::group::peers::{Election, Lost};
 
 /// Maximum number of elections that one tick starts, about a millisecond of work. The rest start in the next
@@ -39,10 +39,10 @@ const RANK_DELAY_MS: u64 = 100;
 
 /// Time to wait for a message from the leader when the connection to it is down but its process may still be
 /// alive.
-const DOUBT_MS: u64 = 30;
+const DISCONNECT_GRACE_MS: u64 = 30;
 
 /// Random jitter added to delays, so that groups and replicas do not act in lockstep.
-const NOISE_MS: u64 = 8;
+const JITTER_MS: u64 = 8;
 
 /// Delay before the first retry. It doubles with each further retry.
 const RETRY_MS: u64 = 15;
@@ -120,7 +120,7 @@ impl Driver {
             return;
         }
         let rank = u64::try_from(lost.rank).unwrap_or(u64::MAX).min(64);
-        let doubt_ms = if lost.is_gone { 0 } else { DOUBT_MS };
+        let doubt_ms = if lost.is_gone { 0 } else { DISCONNECT_GRACE_MS };
         let due_ms = now_ms + self.config.scaled(doubt_ms + rank * RANK_DELAY_MS) + self.noise_ms(slot, rank);
         let earlier = self.at(slot).election.map_or(due_ms, |election| election.due_ms.min(due_ms));
         self.schedule(slot, Election { due_ms: earlier, tries: 0 });
@@ -129,7 +129,7 @@ impl Driver {
     fn noise_ms(&mut self, slot: usize, rank: u64) -> u64 {
         // The replica of rank 0 starts immediately. It needs no jitter, because groups differ in timing
         // anyway.
-        if rank == 0 { 0 } else { self.at(slot).noise(NOISE_MS) }
+        if rank == 0 { 0 } else { self.at(slot).noise(JITTER_MS) }
     }
 
     fn schedule(&mut self, slot: usize, election: Election) {
@@ -148,7 +148,7 @@ impl Driver {
     /// ([`super::gate`]). If not, the group is queued until it gets a permit. A group that cannot reach a
     /// quorum needs no permit, because it sends nothing.
     pub(super) fn is_admitted(&mut self, slot: usize, cause: Cause) -> bool {
-        if !self.at(slot).has_quorum_in_reach() || self.gate.admit(slot, cause, self.now_ms) {
+        if !self.at(slot).has_reachable_quorum() || self.gate.admit(slot, cause, self.now_ms) {
             return true;
         }
         self.at(slot).hold_timer();
@@ -217,8 +217,8 @@ impl Driver {
         // If responses are slow, wait at least for the lifetime of an election permit, because an earlier
         // retry would gain nothing.
         let retry_ms =
-            if self.gate.is_narrow() { PLACE_MS.max(RETRY_MS << tries) } else { RETRY_MS << tries };
-        let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.at(slot).noise(NOISE_MS);
+            if self.gate.is_narrow() { PERMIT_MS.max(RETRY_MS << tries) } else { RETRY_MS << tries };
+        let due_ms = self.now_ms + self.config.scaled(retry_ms) + self.at(slot).noise(JITTER_MS);
         if tries + 1 < TRIES_MAX {
             self.schedule(slot, Election { due_ms, tries: tries + 1 });
         }
@@ -238,8 +238,8 @@ impl Driver {
             MsgAppend | MsgHeartbeat | MsgSnapshot if group.node.raft.leader_id == seen.from.0 => {
                 match lost {
                     None => self.cancel_election(slot),
-                    Some(lost) if lost.is_gone => self.saw_leftover(slot, lost),
-                    Some(_) => self.put_off(slot),
+                    Some(lost) if lost.is_gone => self.handle_late_leader_message(slot, lost),
+                    Some(_) => self.postpone_election(slot),
                 }
             }
             _ => {
@@ -252,7 +252,7 @@ impl Driver {
 
     /// Handles a late message from a leader whose process is gone. Such a message must not make this replica
     /// follow that leader again.
-    fn saw_leftover(&mut self, slot: usize, lost: Lost) {
+    fn handle_late_leader_message(&mut self, slot: usize, lost: Lost) {
         let has_election = self.at(slot).election.is_some();
         self.at(slot).let_go(lost.peer);
         if !has_election {
@@ -269,20 +269,20 @@ impl Driver {
             return;
         }
         if group.node.raft.raft_log.is_up_to_date(seen.index, seen.log_term) {
-            self.put_off(slot);
+            self.postpone_election(slot);
         } else if election.due_ms > now_ms && election.tries == 0 {
             self.schedule(slot, Election { due_ms: now_ms, ..election });
         }
     }
 
-    fn put_off(&mut self, slot: usize) {
+    fn postpone_election(&mut self, slot: usize) {
         let earliest_ms = self.now_ms + self.config.scaled(RANK_DELAY_MS);
         let group = self.at(slot);
         let Some(election) = group.election else { return };
-        let due_ms = earliest_ms + group.noise(NOISE_MS);
+        let due_ms = earliest_ms + group.noise(JITTER_MS);
         // Every message from the leader postpones the election. Skip changes that are too small to be worth
         // rescheduling.
-        if due_ms > election.due_ms + NOISE_MS {
+        if due_ms > election.due_ms + JITTER_MS {
             self.schedule(slot, Election { due_ms, ..election });
         }
     }

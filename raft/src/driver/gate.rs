@@ -6,7 +6,7 @@
 //! needs a permit to start an election, and groups without a permit wait in a queue. The number of permits is
 //! called the window.
 //!
-//! - A permit is held until the election ends, or for at most [`PLACE_MS`]. raft-rs still counts responses
+//! - A permit is held until the election ends, or for at most [`PERMIT_MS`]. raft-rs still counts responses
 //!   that arrive later.
 //! - The window starts small and grows by one with each successful election, so it doubles when a full window
 //!   of elections succeeds.
@@ -28,7 +28,7 @@ const WINDOW_FIRST: usize = 64;
 const WINDOW_MIN: usize = 8;
 /// Lifetime of a permit. It is a few times the duration of an election on a machine that is not overloaded,
 /// and a fraction of the Raft election timeout.
-pub(super) const PLACE_MS: u64 = 100;
+pub(super) const PERMIT_MS: u64 = 100;
 
 /// The reason why a group needs an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,8 +51,8 @@ struct Place {
 #[derive(Debug)]
 pub(super) struct Gate {
     window: usize,
-    /// [`PLACE_MS`], scaled to the shard's election timeout.
-    place_ms: u64,
+    /// [`PERMIT_MS`], scaled to the shard's election timeout.
+    permit_ms: u64,
     standing: BTreeMap<usize, Place>,
     /// The entries of `standing`, ordered by the expiry of their permits.
     ends: BTreeSet<(u64, usize)>,
@@ -70,7 +70,7 @@ impl Default for Gate {
     fn default() -> Self {
         Self {
             window: WINDOW_FIRST,
-            place_ms: PLACE_MS,
+            permit_ms: PERMIT_MS,
             standing: BTreeMap::new(),
             ends: BTreeSet::new(),
             line: BTreeMap::new(),
@@ -83,9 +83,9 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// Creates a gate whose permits last `place_ms`.
-    pub(super) fn new(place_ms: u64) -> Self {
-        Self { place_ms, ..Self::default() }
+    /// Creates a gate whose permits last `permit_ms`.
+    pub(super) fn new(permit_ms: u64) -> Self {
+        Self { permit_ms, ..Self::default() }
     }
 
     /// Returns whether the window has shrunk because elections get no responses. Early retries are then
@@ -95,7 +95,7 @@ impl Gate {
     }
 
     /// Returns whether the group is waiting for a permit.
-    pub fn is_in_line(&self, slot: usize) -> bool {
+    pub fn is_waiting_for_permit(&self, slot: usize) -> bool {
         self.in_line.contains_key(&slot)
     }
 
@@ -106,12 +106,12 @@ impl Gate {
         }
         let is_first = self.line.first_key_value().is_none_or(|((first, _), _)| *first > cause);
         if self.standing.len() < self.window && is_first {
-            self.leave_line(slot);
+            self.leave_queue(slot);
             self.stand(slot, now_ms);
             return true;
         }
         if self.in_line.get(&slot).is_none_or(|(known, _)| *known > cause) {
-            self.leave_line(slot);
+            self.leave_queue(slot);
             self.in_line.insert(slot, (cause, self.queued));
             self.line.insert((cause, self.queued), slot);
             self.queued += 1;
@@ -119,14 +119,14 @@ impl Gate {
         false
     }
 
-    fn leave_line(&mut self, slot: usize) {
+    fn leave_queue(&mut self, slot: usize) {
         if let Some(place) = self.in_line.remove(&slot) {
             self.line.remove(&place);
         }
     }
 
     fn stand(&mut self, slot: usize, now_ms: u64) {
-        let place = Place { until_ms: now_ms + self.place_ms, number: self.begun, is_answered: false };
+        let place = Place { until_ms: now_ms + self.permit_ms, number: self.begun, is_answered: false };
         self.begun += 1;
         self.standing.insert(slot, place);
         self.ends.insert((place.until_ms, slot));
@@ -181,7 +181,7 @@ impl Gate {
     /// Releases the group's permit and removes it from the queue, because it no longer needs an election.
     pub fn forget(&mut self, slot: usize) {
         self.ended(slot);
-        self.leave_line(slot);
+        self.leave_queue(slot);
     }
 
     /// Restores at least the initial window after a peer connection is established, because earlier
@@ -230,7 +230,7 @@ mod tests {
         let mut now_ms = 0;
         let mut widths = Vec::new();
         while admitted < 1_000 {
-            now_ms += PLACE_MS;
+            now_ms += PERMIT_MS;
             gate.expire(now_ms);
             let more = next(&mut gate, now_ms).len();
             widths.push(more);
@@ -248,16 +248,16 @@ mod tests {
         let mut gate = Gate::default();
         assert_eq!(admit(&mut gate, 0..100, 0), WINDOW_FIRST);
         (0..WINDOW_FIRST).for_each(|slot| gate.answered(slot));
-        gate.expire(PLACE_MS);
+        gate.expire(PERMIT_MS);
         assert!(!gate.is_narrow());
-        assert_eq!(next(&mut gate, PLACE_MS).len(), 100 - WINDOW_FIRST);
+        assert_eq!(next(&mut gate, PERMIT_MS).len(), 100 - WINDOW_FIRST);
     }
 
     #[test]
     fn concurrent_unanswered_elections_halve_the_window_once() {
         let mut gate = Gate::default();
         (0..10).for_each(|slot| assert!(gate.admit(slot, Cause::Timer, slot as u64)));
-        (PLACE_MS..PLACE_MS + 10).for_each(|now_ms| gate.expire(now_ms));
+        (PERMIT_MS..PERMIT_MS + 10).for_each(|now_ms| gate.expire(now_ms));
         assert_eq!(gate.window, WINDOW_FIRST / 2);
     }
 
@@ -270,7 +270,7 @@ mod tests {
             assert!(!gate.admit(101, Cause::Timer, 1));
             assert!(!gate.admit(102, Cause::Known, 1));
         }
-        assert_eq!(gate.due_ms(), Some(PLACE_MS));
+        assert_eq!(gate.due_ms(), Some(PERMIT_MS));
         gate.forget(101);
         (0..3).for_each(|slot| gate.forget(slot));
         assert_eq!(next(&mut gate, 1), [102, 100]);

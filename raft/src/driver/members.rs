@@ -147,9 +147,9 @@ impl Driver {
     fn hand_over(&mut self, slot: usize) -> ProposeError {
         let group = self.at(slot);
         let id = group.id;
-        let heir = group.heir();
-        match heir {
-            Some(heir) if self.transfer_leader(id, heir) => ProposeError::Transferring,
+        let transfer_target = group.transfer_target();
+        match transfer_target {
+            Some(transfer_target) if self.transfer_leader(id, transfer_target) => ProposeError::Transferring,
             _ => ProposeError::ConfigurationBusy,
         }
     }
@@ -195,12 +195,12 @@ impl Group {
         let (first, end) = (RaftIndex(progress.matched).next(), tail.last_index().next());
         let lacks_bytes =
             |first| tail.entries(first, end, u64::MAX).map(|entry| entry.data.len()).sum::<usize>();
-        let is_held_back = self.is_paced(peer) || self.sated.contains(&peer);
+        let is_held_back = self.is_paced(peer) || self.backpressured_peers.contains(&peer);
         let bytes_max = if is_held_back { HELD_BACK_BYTES_MAX } else { CATCH_UP_BYTES_MAX };
         first >= tail.first_index() && (first >= end || lacks_bytes(first) <= bytes_max)
     }
 
-    fn heir(&self) -> Option<PeerId> {
+    fn transfer_target(&self) -> Option<PeerId> {
         let voters = self.storage().configuration.get_voters().iter().map(|id| PeerId(*id));
         let others = voters.filter(|voter| *voter != self.peer && !self.is_lost(*voter));
         let matched = |peer: &PeerId| self.node.raft.prs().get(peer.0).map_or(0, |progress| progress.matched);

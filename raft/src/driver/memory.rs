@@ -1,5 +1,5 @@
 //! Memory accounting for Raft groups, and backpressure from a follower whose shard is low on memory
-//! (core/docs/safety.md, rule 7). Such a follower sets the backpressure flag (`SHORT`) in its responses.
+//! (core/docs/safety.md, rule 7). Such a follower sets the backpressure flag (`BACKPRESSURE`) in its responses.
 //!
 //! ```text
 //!   leader                                          follower, low on memory
@@ -26,13 +26,13 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::Driver;
-use super::pace::says_short;
+use super::pace::has_backpressure_flag;
 use crate::error::StepError;
 use crate::group::Group;
 
 /// The backpressure flag. A follower sets `commit_term` to this value in its responses while it cannot accept
 /// more entries.
-pub(crate) const SHORT: u64 = 1;
+pub(crate) const BACKPRESSURE: u64 = 1;
 
 /// The memory that a shard has left for entries from remote leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,20 +188,20 @@ fn cut(message: &mut Message, kept: usize) {
 
 impl Group {
     /// Sets the backpressure flag in a response to the leader if this follower cannot accept more entries.
-    pub(crate) fn mark_short(&self, message: &mut Message) {
+    pub(crate) fn mark_backpressure(&self, message: &mut Message) {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let has_room = !self.is_short && !self.is_held;
         if !has_room && matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse) {
-            message.commit_term = SHORT;
+            message.commit_term = BACKPRESSURE;
         }
     }
 
     /// Returns whether this message is a response that the leader must not follow up with more entries. That
     /// is the case if the sender is out of memory or is throttled (`pace.rs`).
-    pub(crate) fn hears_sated(&self, message: &Message) -> bool {
+    pub(crate) fn is_throttled_response(&self, message: &Message) -> bool {
         use MessageType::{MsgAppendResponse, MsgHeartbeatResponse};
         let raft = &self.node.raft;
-        (says_short(message) || self.is_paced(PeerId(message.from)))
+        (has_backpressure_flag(message) || self.is_paced(PeerId(message.from)))
             && matches!(message.get_msg_type(), MsgAppendResponse | MsgHeartbeatResponse)
             && raft.state == StateRole::Leader
             && raft.term == message.term
@@ -211,13 +211,13 @@ impl Group {
     /// Handles a response from a member that is out of memory or throttled, without sending it more entries.
     /// A member that is out of memory gets no entries until it responds without the backpressure flag. A
     /// throttled member gets none until [`Driver::feed`] is called.
-    pub(crate) fn step_sated(&mut self, message: Message) -> raft::Result<()> {
-        let (from, kind, is_short) = (message.from, message.get_msg_type(), says_short(&message));
+    pub(crate) fn step_throttled_response(&mut self, message: Message) -> raft::Result<()> {
+        let (from, kind, is_short) = (message.from, message.get_msg_type(), has_backpressure_flag(&message));
         if kind == MessageType::MsgAppendResponse {
             // The appends that raft-rs generates here are discarded, so do not read their entries from files.
-            self.storage_mut().is_mute = true;
+            self.storage_mut().suppresses_fetches = true;
             let result = self.step(message);
-            self.storage_mut().is_mute = false;
+            self.storage_mut().suppresses_fetches = false;
             result?;
             let is_in_vain = |message: &Message| {
                 message.to == from
@@ -235,9 +235,9 @@ impl Group {
         if is_short || kind == MessageType::MsgAppendResponse {
             self.pause(PeerId(from));
         }
-        self.note_appetite(PeerId(from), kind, is_short);
-        if is_short && !self.sated.contains(&PeerId(from)) {
-            self.sated.push(PeerId(from));
+        self.update_pace_state(PeerId(from), kind, is_short);
+        if is_short && !self.backpressured_peers.contains(&PeerId(from)) {
+            self.backpressured_peers.push(PeerId(from));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //! once is called a visit.
 //!
 //! There is one driver per shard, owned by the shard's event loop (the pump). The driver is pure: time, the
-//! WAL and the network appear only as arguments and results. A `TurnNumber` identifies one WAL write, which
+//! WAL and the network appear only as arguments and results. A `WalWriteNumber` identifies one WAL write, which
 //! the code also calls a `turn`. One shard step looks like this:
 //!
 //! ```text
@@ -53,7 +53,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use chronik_wal::entry::{GroupState, LogStart};
 use chronik_wal::tail::{LogPosition, Tail};
-use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 use raft::eraftpb::ConfState;
 
 pub use load::{GroupInit, NewGroup};
@@ -136,9 +136,9 @@ pub struct Driver {
     /// Groups in which a quorum has confirmed this replica's leadership after `ask_quorum`.
     contacts: Vec<RaftGroupId>,
     /// WAL writes that groups are waiting for, oldest first.
-    awaited: VecDeque<(TurnNumber, RaftGroupId)>,
+    awaited: VecDeque<(WalWriteNumber, RaftGroupId)>,
     /// Messages that were waiting for a WAL write and can be sent, because that write is durable.
-    unheld: Vec<Outgoing>,
+    sendable_messages: Vec<Outgoing>,
     /// Groups and the index up to which their entries may be evicted, oldest first.
     evictable: VecDeque<(RaftGroupId, RaftIndex)>,
     tail_bytes: usize,
@@ -170,7 +170,7 @@ impl Driver {
     /// Creates a driver without groups.
     #[must_use]
     pub fn new(config: DriverConfig) -> Self {
-        let gate = gate::Gate::new(config.scaled(gate::PLACE_MS));
+        let gate = gate::Gate::new(config.scaled(gate::PERMIT_MS));
         Self {
             config,
             logger: crate::log::raft_logger(),
@@ -182,7 +182,7 @@ impl Driver {
             fresh: BTreeSet::new(),
             contacts: Vec::new(),
             awaited: VecDeque::new(),
-            unheld: Vec::new(),
+            sendable_messages: Vec::new(),
             evictable: VecDeque::new(),
             tail_bytes: 0,
             led_bytes: 0,
@@ -305,7 +305,7 @@ impl Driver {
     /// Returns whether [`Driver::run_ready`] has anything to do.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.dirty.is_empty() || !self.unheld.is_empty() || !self.contacts.is_empty()
+        !self.dirty.is_empty() || !self.sendable_messages.is_empty() || !self.contacts.is_empty()
     }
 
     fn group(&self, group: RaftGroupId) -> Option<&Group> {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chronik_wal::entry::{LogEntry, LogStart};
-use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 use raft::eraftpb::Message;
 
 use crate::leadership::Leadership;
@@ -53,7 +53,7 @@ pub struct Installed {
     pub data: Bytes,
     /// The WAL write that records the snapshot. The partition files are obsolete immediately, but may be
     /// deleted only when this write is durable.
-    pub turn: TurnNumber,
+    pub turn: WalWriteNumber,
 }
 
 /// Notification that the log start of a group has advanced.
@@ -65,7 +65,7 @@ pub struct Compacted {
     pub log_start: LogStart,
     /// The WAL write that records the change. Files below the log start may be deleted when this write is
     /// durable.
-    pub turn: TurnNumber,
+    pub turn: WalWriteNumber,
 }
 
 /// The output of [`crate::driver::Driver::run_ready`], reused across shard steps. The shard drains it after

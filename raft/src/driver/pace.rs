@@ -8,34 +8,34 @@
 //! responses. Pacing ends when this replica stops leading.
 //!
 //! A follower can also throttle its leader ([`Driver::hold_leader`]). To do so, it sets the backpressure flag
-//! (`SHORT`) in its responses, as if it were out of memory.
+//! (`BACKPRESSURE`) in its responses, as if it were out of memory.
 
 use chronik_wal::types::{PeerId, RaftGroupId};
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 use super::Driver;
-use super::memory::SHORT;
+use super::memory::BACKPRESSURE;
 use super::output::Outgoing;
 use crate::group::Group;
 
 /// Number of heartbeat responses after which an append without a response counts as lost. This many
 /// heartbeats take about a second.
-const LOST_AFTER_ANSWERS: u8 = 16;
+const LOST_AFTER_HEARTBEATS: u8 = 16;
 
 /// A member whose replication is throttled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Paced {
     peer: PeerId,
-    appetite: Appetite,
+    pace_state: PaceState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Appetite {
+enum PaceState {
     /// The member is ready for another append.
-    Hungry,
+    ReadyForAppend,
     /// An append is in flight. The value counts the heartbeat responses received since it was sent.
-    Fed(u8),
+    AppendInFlight(u8),
     /// The member has signalled that it cannot accept more entries.
     Short,
 }
@@ -51,11 +51,11 @@ impl Driver {
         }
         group.flush_proposals();
         if is_paced {
-            group.paced.push(Paced { peer, appetite: Appetite::Hungry });
+            group.paced.push(Paced { peer, pace_state: PaceState::ReadyForAppend });
             group.pause(peer);
         } else {
             group.paced.retain(|paced| paced.peer != peer);
-            group.send_on(peer);
+            group.resume_sending(peer);
         }
         group.settle();
         self.mark_dirty(slot);
@@ -65,7 +65,7 @@ impl Driver {
     #[must_use]
     pub fn is_hungry(&self, group: RaftGroupId, peer: PeerId) -> bool {
         let Some(group) = self.group(group) else { return false };
-        let is_hungry = |paced: &Paced| paced.peer == peer && paced.appetite == Appetite::Hungry;
+        let is_hungry = |paced: &Paced| paced.peer == peer && paced.pace_state == PaceState::ReadyForAppend;
         let lacks_entries = |id: u64| {
             let progress = group.node.raft.prs().get(id);
             progress.is_some_and(|progress| {
@@ -81,9 +81,9 @@ impl Driver {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
         let Some(paced) = group.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
-        paced.appetite = Appetite::Fed(0);
+        paced.pace_state = PaceState::AppendInFlight(0);
         group.flush_proposals();
-        group.send_on(peer);
+        group.resume_sending(peer);
         group.settle();
         self.mark_dirty(slot);
     }
@@ -94,11 +94,11 @@ impl Driver {
         let Some(slot) = self.slot_of(group) else { return };
         let group = self.at(slot);
         let voters = group.storage().configuration.get_voters().to_vec();
-        let hurried = group.sated.extract_if(.., |peer| voters.contains(&peer.0));
+        let hurried = group.backpressured_peers.extract_if(.., |peer| voters.contains(&peer.0));
         let hurried: Vec<PeerId> = hurried.collect();
         if !hurried.is_empty() {
             group.flush_proposals();
-            hurried.into_iter().for_each(|peer| group.send_on(peer));
+            hurried.into_iter().for_each(|peer| group.resume_sending(peer));
             group.settle();
             self.mark_dirty(slot);
         }
@@ -116,8 +116,8 @@ impl Driver {
             group.is_short = false;
         }
         if std::mem::replace(&mut group.is_held, is_held) && !is_held {
-            let answer = group.unasked_answer();
-            self.unheld.extend(answer);
+            let answer = group.unsolicited_heartbeat_response();
+            self.sendable_messages.extend(answer);
         }
     }
 }
@@ -128,16 +128,16 @@ impl Group {
     }
 
     /// Updates a paced member's state from its response.
-    pub(super) fn note_appetite(&mut self, peer: PeerId, kind: MessageType, is_short: bool) {
+    pub(super) fn update_pace_state(&mut self, peer: PeerId, kind: MessageType, is_short: bool) {
         let Some(paced) = self.paced.iter_mut().find(|paced| paced.peer == peer) else { return };
-        paced.appetite = match paced.appetite {
-            _ if is_short => Appetite::Short,
-            Appetite::Fed(answers)
-                if kind == MessageType::MsgHeartbeatResponse && answers < LOST_AFTER_ANSWERS =>
+        paced.pace_state = match paced.pace_state {
+            _ if is_short => PaceState::Short,
+            PaceState::AppendInFlight(answers)
+                if kind == MessageType::MsgHeartbeatResponse && answers < LOST_AFTER_HEARTBEATS =>
             {
-                Appetite::Fed(answers + 1)
+                PaceState::AppendInFlight(answers + 1)
             }
-            _ => Appetite::Hungry,
+            _ => PaceState::ReadyForAppend,
         };
     }
 
@@ -153,7 +153,7 @@ impl Group {
         }
     }
 
-    fn send_on(&mut self, peer: PeerId) {
+    fn resume_sending(&mut self, peer: PeerId) {
         let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0) else { return };
         if progress.state == ProgressState::Probe {
             progress.resume();
@@ -163,7 +163,7 @@ impl Group {
 
     /// Builds an unsolicited heartbeat response for the leader. The response confirms the leader's term but
     /// acknowledges no entries.
-    fn unasked_answer(&self) -> Option<Outgoing> {
+    fn unsolicited_heartbeat_response(&self) -> Option<Outgoing> {
         let raft = &self.node.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != raft::INVALID_ID;
         if !follows || self.durable_term.0 != raft.term || self.is_short {
@@ -179,6 +179,6 @@ impl Group {
 
 /// Returns whether a response has the backpressure flag, which means that its sender cannot accept more
 /// entries.
-pub(super) fn says_short(message: &Message) -> bool {
-    message.commit_term == SHORT
+pub(super) fn has_backpressure_flag(message: &Message) -> bool {
+    message.commit_term == BACKPRESSURE
 }

@@ -2,7 +2,7 @@
 
 use chronik_wal::entry::{EntryKind, HardState, LogEntry, LogSink};
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Ready, StateRole};
 
@@ -31,7 +31,7 @@ impl Driver {
     /// The work per call is bounded. Returns whether more work remains, in which case the caller drains `out`
     /// and calls again.
     pub fn run_ready(&mut self, wal: &mut dyn LogSink, out: &mut DriverOutput) -> bool {
-        for outgoing in self.unheld.drain(..) {
+        for outgoing in self.sendable_messages.drain(..) {
             send(out, outgoing);
         }
         out.contacts.append(&mut self.contacts);
@@ -84,7 +84,7 @@ impl Driver {
         }
         group.note_members_settled();
         let has_more = group.node.has_ready();
-        self.tell_leadership(slot, out);
+        self.report_leadership(slot, out);
         if has_more {
             self.mark_dirty(slot);
         }
@@ -122,7 +122,7 @@ impl Driver {
 
     /// Records that a group is waiting for a WAL write, unless the last queue entry already has the same
     /// group and write.
-    fn await_turn(&mut self, awaited: (TurnNumber, RaftGroupId)) {
+    fn await_turn(&mut self, awaited: (WalWriteNumber, RaftGroupId)) {
         if self.awaited.back() != Some(&awaited) {
             assert!(
                 self.awaited.back().is_none_or(|(turn, _)| *turn <= awaited.0),
@@ -200,7 +200,7 @@ impl Driver {
         self.evictable.push_back((id, log_start.index));
     }
 
-    fn tell_leadership(&mut self, slot: usize, out: &mut DriverOutput) {
+    fn report_leadership(&mut self, slot: usize, out: &mut DriverOutput) {
         let group = self.at(slot);
         let leadership = group.leadership();
         if group.told == Some(leadership) {
@@ -347,7 +347,7 @@ fn send_all(group: &Group, out: &mut DriverOutput, mut messages: Vec<Message>) {
     keep_last_heartbeats(&mut messages);
     for mut message in messages {
         group.mark_heartbeat(&mut message);
-        group.mark_short(&mut message);
+        group.mark_backpressure(&mut message);
         send(out, Outgoing { to: PeerId(message.to), group: group.id, message });
     }
 }

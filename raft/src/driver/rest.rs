@@ -163,7 +163,7 @@ impl Driver {
     }
 
     /// Updates the quiescence state after raft-rs has handled a message.
-    pub(super) fn rest_after_step(&mut self, slot: usize, before: &Before) {
+    pub(super) fn update_quiescence(&mut self, slot: usize, before: &Before) {
         let now_ms = self.now_ms;
         let is_trusted = now_ms >= self.trust_from_ms;
         let group = self.at(slot);
@@ -181,7 +181,7 @@ impl Driver {
             if group.note_heard(&heard, now_ms) {
                 self.contacted(slot);
             }
-            return self.leader_rest(slot, before);
+            return self.update_leader_quiescence(slot, before);
         }
         use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot};
         let asks_for_votes = matches!(before.kind, MsgRequestPreVote | MsgRequestVote);
@@ -197,14 +197,14 @@ impl Driver {
         let offer = before.mark.filter(|_| before.kind == MsgHeartbeat);
         match offer {
             Some(round) if group.is_quiet_follower(before.from, before.term, before.commit) => {
-                group.rest_round = u32::try_from(round).unwrap_or(0);
+                group.quiesce_round = u32::try_from(round).unwrap_or(0);
                 self.rest(slot);
             }
             _ => self.wake(slot),
         }
     }
 
-    fn leader_rest(&mut self, slot: usize, before: &Before) {
+    fn update_leader_quiescence(&mut self, slot: usize, before: &Before) {
         let group = self.at(slot);
         if group.node.raft.prs().get(before.from.0).is_none() {
             return;
@@ -213,7 +213,7 @@ impl Driver {
         if let Some(round) = answer
             && before.term == group.node.raft.term
         {
-            if group.note_rested(before.from, round) {
+            if group.note_quiescent(before.from, round) {
                 self.rest(slot);
             }
             return;
@@ -228,7 +228,7 @@ impl Driver {
         if group.is_resting() {
             return;
         }
-        group.rest = Rest::Resting;
+        group.rest = Rest::Quiescent;
         group.node.raft.maybe_free_inflight_buffers();
         self.awake.remove(&slot);
         self.counters.rests += 1;

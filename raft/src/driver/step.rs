@@ -39,10 +39,10 @@ impl Driver {
         let seen = Seen::of(&message);
         let before = Before::of(group, &message);
         if message.get_msg_type() == MessageType::MsgAppendResponse {
-            group.sated.retain(|peer| *peer != from);
+            group.backpressured_peers.retain(|peer| *peer != from);
         }
-        let result = match group.hears_sated(&message) {
-            true => group.step_sated(message),
+        let result = match group.is_throttled_response(&message) {
+            true => group.step_throttled_response(message),
             false => group.step(message),
         };
         let result = result.map_err(|_| StepError::Refused);
@@ -53,7 +53,7 @@ impl Driver {
             self.gate.answered(slot);
         }
         self.after_step(slot, &seen);
-        self.rest_after_step(slot, &before);
+        self.update_quiescence(slot, &before);
         result
     }
 

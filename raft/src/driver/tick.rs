@@ -53,7 +53,7 @@ impl Driver {
 
     fn tick_group(&mut self, slot: usize, due: u64) {
         let rounds = self.rounds_of(slot, due);
-        if self.waits_on(slot, rounds) {
+        if self.advance_timer_only(slot, rounds) {
             return;
         }
         let rest_ticks = self.config.rest_ticks;
@@ -66,7 +66,7 @@ impl Driver {
             ticked += 1;
         }
         if ticked > 0 {
-            group.consider_rest(rest_ticks);
+            group.consider_quiescing(rest_ticks);
         }
         let has_work = group.node.has_ready();
         self.counters.group_ticks += ticked;
@@ -78,12 +78,12 @@ impl Driver {
     /// Handles the ticks of a follower or candidate without calling raft-rs, where possible, and returns true
     /// if it did. That is possible if the ticks only advance the election timer, or if the timer fires but
     /// the election has to wait for a permit (`gate.rs`).
-    fn waits_on(&mut self, slot: usize, rounds: u64) -> bool {
+    fn advance_timer_only(&mut self, slot: usize, rounds: u64) -> bool {
         let group = self.at(slot);
         if group.node.raft.state == StateRole::Leader || !group.may_elect() {
             return false;
         }
-        if group.is_timer_held() && self.gate.is_in_line(slot) {
+        if group.is_timer_held() && self.gate.is_waiting_for_permit(slot) {
             return true;
         }
         let group = self.at(slot);

@@ -22,7 +22,7 @@ pub(super) const FLAG_REJECT: u8 = 1;
 
 /// Flag on a heartbeat response whose sender cannot accept more entries (`driver/memory.rs`). Other frame
 /// layouts carry this signal in the `commit_term` field.
-pub(super) const FLAG_SHORT: u8 = 2;
+pub(super) const FLAG_BACKPRESSURE: u8 = 2;
 
 /// Maximum number of heartbeats per frame (192 KiB).
 pub const HEARTBEATS_MAX: usize = 4096;

@@ -35,11 +35,11 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use self::append::{decode_append, encode_append};
 use self::layout::{
-    CONTEXT_BYTES_MAX, FLAG_REJECT, FLAG_SHORT, FORM_APPEND, FORM_FIXED, FORM_HEARTBEATS, FORM_PROTOBUF,
-    FORM_SNAPSHOT, Fields, PROTOBUF_BYTES_MAX, Row, SMALL_BYTES, Small, VERSION,
+    CONTEXT_BYTES_MAX, FLAG_BACKPRESSURE, FLAG_REJECT, FORM_APPEND, FORM_FIXED, FORM_HEARTBEATS,
+    FORM_PROTOBUF, FORM_SNAPSHOT, Fields, PROTOBUF_BYTES_MAX, Row, SMALL_BYTES, Small, VERSION,
 };
 pub use self::layout::{ENTRIES_MAX, HEARTBEATS_MAX};
-use crate::driver::memory::SHORT;
+use crate::driver::memory::BACKPRESSURE;
 
 /// A message encoded for a peer connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub enum FrameFault {
 /// Encodes a message in the appropriate form. Entry payloads are moved, not copied.
 #[must_use]
 pub fn encode(mut message: Message) -> Encoded {
-    if has_odd_fields(&message) {
+    if needs_protobuf_form(&message) {
         return encode_protobuf(&message);
     }
     if message.get_msg_type() == MessageType::MsgAppend {
@@ -168,7 +168,7 @@ pub fn decode_heartbeats(
 
 /// Returns whether the message has fields that only the protobuf form can encode. chronik's own messages
 /// never do.
-fn has_odd_fields(message: &Message) -> bool {
+fn needs_protobuf_form(message: &Message) -> bool {
     let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot && message.context.is_empty();
     message.has_snapshot() != is_snapshot
         || !unknown_is_empty(&message.get_snapshot().unknown_fields)
@@ -313,7 +313,7 @@ fn row_of(group: RaftGroupId, message: &Message) -> Row {
         round: u32::try_from(message.index).unwrap_or(0).into(),
         kind: kind_byte(message.get_msg_type()),
         flags: if message.reject { FLAG_REJECT } else { 0 }
-            | if message.commit_term == SHORT { FLAG_SHORT } else { 0 },
+            | if message.commit_term == BACKPRESSURE { FLAG_BACKPRESSURE } else { 0 },
         zero: [0; 2],
     }
 }
@@ -331,7 +331,7 @@ fn heartbeat_of(row: &Row) -> Result<(RaftGroupId, Message), FrameFault> {
     message.commit = row.commit.get();
     message.index = u64::from(row.round.get());
     message.reject = row.flags & FLAG_REJECT != 0;
-    message.commit_term = if row.flags & FLAG_SHORT != 0 { SHORT } else { 0 };
+    message.commit_term = if row.flags & FLAG_BACKPRESSURE != 0 { BACKPRESSURE } else { 0 };
     Ok((RaftGroupId(row.group.get()), message))
 }
 

@@ -171,12 +171,12 @@ fn excess_payloads_are_joined_and_excess_entries_are_truncated() {
 #[test]
 fn backpressure_flag_round_trips() {
     let mut heartbeat = heartbeats().remove(1);
-    heartbeat.1.commit_term = SHORT;
+    heartbeat.1.commit_term = BACKPRESSURE;
     let frame = encode_heartbeats(std::slice::from_ref(&heartbeat)).remove(0);
-    assert_eq!(frame.parts[0][45], FLAG_SHORT);
+    assert_eq!(frame.parts[0][45], FLAG_BACKPRESSURE);
     assert_eq!(decode_heartbeats(&frame.small, &frame.parts), Ok(vec![heartbeat]));
     let mut answer = rejection();
-    answer.commit_term = SHORT;
+    answer.commit_term = BACKPRESSURE;
     let Encoded { small, parts } = encode(answer.clone());
     assert_eq!((small[1], decode(GROUP, &small, parts)), (FORM_FIXED, Ok(answer)));
 }

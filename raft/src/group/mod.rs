@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use chronik_wal::entry::{EntryKind, LogStart};
-use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 
@@ -31,7 +31,7 @@ pub(crate) struct Unpersisted {
     /// Number of the newest `Ready` that this record covers.
     pub number: u64,
     /// The WAL write that makes it durable.
-    pub turn: TurnNumber,
+    pub turn: WalWriteNumber,
     /// The Raft term at the time of the `Ready`.
     pub term: Term,
     /// Messages that may be sent only after the WAL write is durable.
@@ -58,10 +58,10 @@ pub(crate) struct Group {
     /// The newest term that is durable on this replica.
     pub durable_term: Term,
     /// A configuration change that is applied but not yet durable: its WAL write and its log index.
-    pub configuration_hold: Option<(TurnNumber, RaftIndex)>,
+    pub configuration_hold: Option<(WalWriteNumber, RaftIndex)>,
     /// The WAL write of a snapshot that is installed but not yet durable. The applied index of raft-rs is
     /// then below the log start, so no election may start.
-    pub installing: Option<TurnNumber>,
+    pub installing: Option<WalWriteNumber>,
     /// A requested log start and its snapshot data. They take effect once the applied index of raft-rs has
     /// reached that log start.
     pub compaction: Option<(LogStart, Bytes)>,
@@ -88,7 +88,7 @@ pub(crate) struct Group {
     pub paced: Vec<Paced>,
     /// On the leader: members that cannot accept more entries. A member is added when it sets the
     /// backpressure flag, and removed when it sends an append response without the flag.
-    pub sated: Vec<PeerId>,
+    pub backpressured_peers: Vec<PeerId>,
     /// On the leader: the index up to which each follower has reported that it holds the log in its write
     /// cache.
     pub cached: Vec<(PeerId, RaftIndex)>,
@@ -101,7 +101,7 @@ pub(crate) struct Group {
     pub rest: rest::Rest,
     /// On the leader: the round number of the latest offer to quiesce. On a quiescent follower: the round
     /// number of the offer that it accepted.
-    pub rest_round: u32,
+    pub quiesce_round: u32,
     /// On the leader: the time of each peer's last response in the current term.
     pub heard: Vec<(PeerId, u64)>,
     /// On the leader: the pending leadership confirmation (`ask_quorum`), with the peers that have responded.
@@ -159,12 +159,12 @@ impl Group {
             is_short: false,
             is_held: false,
             paced: Vec::new(),
-            sated: Vec::new(),
+            backpressured_peers: Vec::new(),
             cached: Vec::new(),
             members_settled_at: None,
             counted: Counted::default(),
             rest: rest::Rest::AWAKE,
-            rest_round: 0,
+            quiesce_round: 0,
             heard: Vec::new(),
             is_asking: None,
             questions: 0,
@@ -461,7 +461,7 @@ impl Group {
                 self.unheard.clear();
                 self.is_asking = None;
                 self.paced.clear();
-                self.sated.clear();
+                self.backpressured_peers.clear();
             }
             self.cached.clear();
             self.members_settled_at = None;

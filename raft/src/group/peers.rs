@@ -101,7 +101,7 @@ impl Group {
     }
 
     /// Returns whether enough voters are reachable for an election to succeed.
-    pub(crate) fn has_quorum_in_reach(&self) -> bool {
+    pub(crate) fn has_reachable_quorum(&self) -> bool {
         self.is_quorum(|id| !self.is_lost(PeerId(id)))
     }
 

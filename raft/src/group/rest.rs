@@ -15,7 +15,7 @@ pub(crate) enum Rest {
     /// The leader is offering to quiesce. `rested` lists the followers that have accepted in this round.
     Offering { rested: Vec<PeerId> },
     /// The replica is quiescent. It neither ticks nor sends messages.
-    Resting,
+    Quiescent,
 }
 
 impl Rest {
@@ -24,11 +24,11 @@ impl Rest {
 
 impl Group {
     pub(crate) fn is_resting(&self) -> bool {
-        self.rest == Rest::Resting
+        self.rest == Rest::Quiescent
     }
 
     /// Counts a leader's idle ticks, and starts offering to quiesce after `rest_ticks` of them.
-    pub(crate) fn consider_rest(&mut self, rest_ticks: usize) {
+    pub(crate) fn consider_quiescing(&mut self, rest_ticks: usize) {
         if !self.is_quiet_leader() {
             self.rest = Rest::AWAKE;
             return;
@@ -37,7 +37,7 @@ impl Group {
             *idle_ticks += 1;
             if *idle_ticks >= rest_ticks {
                 // Each offer has its own round number, so that responses to earlier offers are ignored.
-                self.rest_round = self.rest_round.wrapping_add(1);
+                self.quiesce_round = self.quiesce_round.wrapping_add(1);
                 self.rest = Rest::Offering { rested: Vec::new() };
             }
         }
@@ -93,8 +93,8 @@ impl Group {
 
     /// Records that a follower has become quiescent. Returns whether the leader may become quiescent too,
     /// which requires that all reachable members are quiescent and form a quorum.
-    pub(crate) fn note_rested(&mut self, peer: PeerId, round: u64) -> bool {
-        if round != u64::from(self.rest_round) {
+    pub(crate) fn note_quiescent(&mut self, peer: PeerId, round: u64) -> bool {
+        if round != u64::from(self.quiesce_round) {
             return false;
         }
         let Rest::Offering { rested } = &mut self.rest else { return false };
@@ -143,7 +143,7 @@ impl Group {
         };
         if is_marked {
             message.reject = true;
-            message.index = u64::from(self.rest_round);
+            message.index = u64::from(self.quiesce_round);
         }
     }
 }

@@ -103,7 +103,7 @@ fn check_offsets(group: &Group, message: &Message) -> Result<(), StepError> {
     for entry in &message.entries {
         let Some(after) = convert::offset_after(entry) else { continue };
         let steps_back = convert::batch_base_offset(&entry.data) < end;
-        if steps_back && !convert::reaches_back(&entry.data, end) {
+        if steps_back && !convert::is_overlapping_empty_batch(&entry.data, end) {
             return Err(StepError::Entries);
         }
         end = after;

@@ -65,7 +65,7 @@ pub(crate) struct GroupStorage {
     /// retried.
     supplied: Vec<LogEntry>,
     /// Whether file reads are suppressed, because the entries that raft-rs requests now will not be sent.
-    pub(crate) is_mute: bool,
+    pub(crate) suppresses_fetches: bool,
 }
 
 impl GroupStorage {
@@ -77,7 +77,7 @@ impl GroupStorage {
             configuration,
             wanted: RefCell::default(),
             supplied: Vec::new(),
-            is_mute: false,
+            suppresses_fetches: false,
         }
     }
 
@@ -218,7 +218,7 @@ impl Storage for GroupStorage {
         if !context.can_async() {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        if !self.is_mute {
+        if !self.suppresses_fetches {
             let high = high.min(self.tail.first_index());
             self.wish(WantedRange { low, high, bytes_max }, context);
         }

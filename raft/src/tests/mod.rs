@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chronik_wal::entry::{EntryKind, LogEntry};
-use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Message};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -47,7 +47,7 @@ struct Node {
     /// Committed entries that are not in files yet.
     unflushed: BTreeMap<RaftGroupId, Vec<LogEntry>>,
     /// File deletions that wait for a WAL write: all entries (`None`), or those up to an index.
-    on_durable: Vec<(TurnNumber, RaftGroupId, Option<RaftIndex>)>,
+    on_durable: Vec<(WalWriteNumber, RaftGroupId, Option<RaftIndex>)>,
     fetches: Vec<EntryFetch>,
     disk_done_ms: u64,
     is_up: bool,
@@ -527,7 +527,7 @@ impl Cluster {
 }
 
 impl Node {
-    fn apply_to_files(&mut self, turn: TurnNumber) {
+    fn apply_to_files(&mut self, turn: WalWriteNumber) {
         for (awaited, group, below) in std::mem::take(&mut self.on_durable) {
             if awaited > turn {
                 self.on_durable.push((awaited, group, below));

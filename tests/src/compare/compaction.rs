@@ -20,7 +20,7 @@ const TOPIC: &str = "cleaned";
 const SCENARIO: &str = "compaction of a topic (size set by --restart-gib) with 1 KiB records and as many possible keys as \
      records";
 const VALUE_BYTES: usize = 1_000;
-const RECORDS_A_BATCH: u64 = 500;
+const RECORDS_PER_BATCH: u64 = 500;
 /// Compaction is considered finished when the topic's size has not changed for this long. The size also stays
 /// constant between two compaction rounds, while the broker reads the next keys.
 const STILL: Duration = Duration::from_secs(30);
@@ -38,7 +38,7 @@ pub fn run(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     alter(&mut connection, TOPIC, &[("min.cleanable.dirty.ratio", "0.01"), ("cleanup.policy", "compact")]);
     let started = Instant::now();
     let (took, beside) = std::thread::scope(|scope| {
-        let watcher = scope.spawn(|| wait_until_still(&address, started, filled));
+        let watcher = scope.spawn(|| wait_until_size_is_stable(&address, started, filled));
         let beside = side.bench("beside", "-c 200 -s 256 --rate-limit 5000 --acks all -w 1s -d 8s");
         (watcher.join().expect("the thread that polls the size does not panic"), beside)
     });
@@ -54,9 +54,9 @@ pub fn run(side: &mut Side, plan: &Plan) -> Vec<Figure> {
 fn fill(connection: &mut Connection, records: u64) {
     let mut rng = SmallRng::seed_from_u64(records);
     let mut value = vec![0; VALUE_BYTES];
-    for _ in 0..records / RECORDS_A_BATCH {
+    for _ in 0..records / RECORDS_PER_BATCH {
         let mut batch = BatchBuilder::new();
-        for _ in 0..RECORDS_A_BATCH {
+        for _ in 0..RECORDS_PER_BATCH {
             rng.fill(&mut value[..]);
             let key = rng.random_range(0..records).to_string();
             batch.push(now_ms(), Some(key.as_bytes()), Some(&value));
@@ -67,7 +67,7 @@ fn fill(connection: &mut Connection, records: u64) {
 }
 
 /// Returns the time from `started` to the last change of the topic's size.
-fn wait_until_still(address: &str, started: Instant, filled: i64) -> Duration {
+fn wait_until_size_is_stable(address: &str, started: Instant, filled: i64) -> Duration {
     let mut connection = Connection::open(address);
     let (mut last, mut changed) = (filled, started);
     while last == filled || changed.elapsed() < STILL {

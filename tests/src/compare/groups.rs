@@ -14,7 +14,7 @@ use chronik_net::codec::modern::{ConsumerHeartbeat, ModernRequest, ModernRespons
 
 use super::side::Side;
 use super::{Figure, Plan, Target};
-use crate::groups::{ACCEPT, FROM_START, Sharer, begin_sharing, following, joining};
+use crate::groups::{ACCEPT, FROM_START, ShareTestMember, following, init_share_group, joining};
 use crate::process::soon;
 use crate::topics::alter_group;
 use crate::transactions::find_coordinator;
@@ -29,7 +29,7 @@ const REST: Duration = Duration::from_secs(16);
 const BACKLOG: i64 = 10_000_000;
 
 /// The members of equally sized consumer groups that all subscribe to one topic.
-struct Crowd {
+struct MemberPool {
     topic: &'static str,
     group_size: usize,
     /// Number of partitions assigned to each member.
@@ -39,7 +39,7 @@ struct Crowd {
     has_ended: AtomicBool,
 }
 
-impl Crowd {
+impl MemberPool {
     /// Keeps `count` members sending heartbeats while `watch` runs.
     fn watch<T>(
         address: &str,
@@ -139,7 +139,7 @@ pub fn rebalance(side: &mut Side, _: &Plan) -> Vec<Figure> {
     const SCENARIO: &str =
         "stable group of 1,000 members, 5,000 partitions: time until every partition is assigned";
     create_after_offsets(side, "wide", 5_000);
-    let [gone, back] = Crowd::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |crowd| {
+    let [gone, back] = MemberPool::watch(&side.addresses()[0], "wide", (1_000, 1_000), THREADS, |crowd| {
         for away in [0, 100, 0, 100, 0] {
             crowd.settle(away, 5_000);
         }
@@ -161,7 +161,7 @@ pub fn heartbeats(side: &mut Side, plan: &Plan) -> Vec<Figure> {
     ];
     let measure = |(topic, connections, what)| {
         create_after_offsets(side, topic, 100);
-        let percent = Crowd::watch(&side.addresses()[0], topic, (10_000, 100), connections, |crowd| {
+        let percent = MemberPool::watch(&side.addresses()[0], topic, (10_000, 100), connections, |crowd| {
             crowd.settle(0, 10_000);
             // Wait longer than a session timeout, so that the previous run's members have expired.
             for _ in 0..3 {
@@ -197,7 +197,12 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
         let mut runs: Vec<[f64; 2]> = Vec::new();
         let best = |runs: &[[f64; 2]]| runs.iter().map(|[rate, _]| *rate).fold(0.0, f64::max);
         while runs.len() <= 4 || best(&runs) > 1.03 * best(&runs[..runs.len() - 4]) {
-            runs.push(work_off(side, &format!("jobs-{max_records}-{}", runs.len()), max_records, plan.load));
+            runs.push(consume_backlog(
+                side,
+                &format!("jobs-{max_records}-{}", runs.len()),
+                max_records,
+                plan.load,
+            ));
         }
         report(&format!("{scenario}: {runs:.2?}"));
         let [rate, cpu] =
@@ -212,13 +217,13 @@ pub fn queue(side: &mut Side, plan: &Plan) -> Vec<Figure> {
 
 /// Consumes the backlog with a new share group. Returns the number of records acknowledged per second, and
 /// the broker's CPU time per record in microseconds.
-fn work_off(side: &mut Side, group: &str, max_records: i32, time: Duration) -> [f64; 2] {
+fn consume_backlog(side: &mut Side, group: &str, max_records: i32, time: Duration) -> [f64; 2] {
     let (addresses, done, has_ended) = (side.addresses(), AtomicI64::new(0), AtomicBool::new(false));
     alter_group(&mut Connection::open(&addresses[0]), group, &[FROM_START]);
-    begin_sharing(&addresses, group, "jobs", 1);
+    init_share_group(&addresses, group, "jobs", 1);
     let work = |number: usize| {
         let (mut member, mut said) =
-            (Sharer::new(&addresses[0], "jobs", &format!("member-{number}")), Vec::new());
+            (ShareTestMember::new(&addresses[0], "jobs", &format!("member-{number}")), Vec::new());
         // Acquire whole batches, as clients do by default, unless a batch has more records than requested.
         (member.request.group_id, member.request.acquire_mode) =
             (Some(group.into()), i8::from(max_records < 100));

@@ -40,10 +40,10 @@ pub struct Load {
     /// Duration of a measured run, if it differs from the plan's.
     time: Option<Duration>,
     /// Targets for the comparison with Kafka's default configuration.
-    aims: Aims,
+    aims: Targets,
     /// Targets for the comparison with Kafka's `flush.messages=1`. If they are set, the load is run in four
     /// configurations: each broker with and without a sync before the acknowledgement.
-    durable_aims: Option<Aims>,
+    durable_targets: Option<Targets>,
     /// Payload size of a message in bytes. Set only for loads that are limited by the disk, to compare their
     /// throughput with that of the raw disk.
     message_bytes: Option<u32>,
@@ -53,7 +53,7 @@ pub struct Load {
 }
 
 /// Targets, as ratios to Kafka's values.
-pub(super) struct Aims {
+pub(super) struct Targets {
     pub(super) rate: Option<f64>,
     pub(super) cpu: f64,
     pub(super) p99: Option<f64>,
@@ -88,7 +88,7 @@ pub(super) const fn load(
     partitions: i32,
     (rate, cpu, p99): (f64, f64, f64),
 ) -> Load {
-    let aims = Aims { rate: Some(rate), cpu, p99: Some(p99) };
+    let aims = Targets { rate: Some(rate), cpu, p99: Some(p99) };
     Load {
         scenario,
         topic,
@@ -97,7 +97,7 @@ pub(super) const fn load(
         partitions,
         time: None,
         aims,
-        durable_aims: None,
+        durable_targets: None,
         message_bytes: None,
         counted: Counted::Messages,
         readers: &[],
@@ -137,20 +137,20 @@ impl Load {
     }
 
     /// Sets the targets for the comparison with Kafka's default configuration.
-    pub(super) const fn aiming(mut self, aims: Aims) -> Self {
+    pub(super) const fn with_targets(mut self, aims: Targets) -> Self {
         self.aims = aims;
         self
     }
 
     /// Compares both durable mode and write caching with the matching Kafka configuration, each with its own
     /// targets.
-    pub(super) const fn paired(mut self, durable: Aims, cached: Aims) -> Self {
-        self.durable_aims = Some(durable);
-        self.aiming(cached)
+    pub(super) const fn paired(mut self, durable: Targets, cached: Targets) -> Self {
+        self.durable_targets = Some(durable);
+        self.with_targets(cached)
     }
 
     /// Also compares chronik's rate with that of the raw disk.
-    pub(super) const fn beside_disk(mut self, message_bytes: u32) -> Self {
+    pub(super) const fn compared_with_disk(mut self, message_bytes: u32) -> Self {
         self.message_bytes = Some(message_bytes);
         self
     }
@@ -185,7 +185,11 @@ impl Load {
     /// default configuration comes last.
     #[must_use]
     pub fn pairings(&self) -> &'static [Pairing] {
-        if self.durable_aims.is_some() { &[Pairing::Durable, Pairing::Cached] } else { &[Pairing::Defaults] }
+        if self.durable_targets.is_some() {
+            &[Pairing::Durable, Pairing::Cached]
+        } else {
+            &[Pairing::Defaults]
+        }
     }
 
     /// Warms up a side by running the load until the throughput levels off. Returns false if the maximum
@@ -243,7 +247,8 @@ impl Load {
         side.create(self.topic, self.partitions, pairing.topic_configs(side.kind()));
         self.wait_for_partitions(side);
         let (found, cpu_seconds) = self.produce(side, time);
-        let aims = self.durable_aims.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.aims);
+        let aims =
+            self.durable_targets.as_ref().filter(|_| pairing == Pairing::Durable).unwrap_or(&self.aims);
         let mut figures = self.figures(aims, &found, cpu_seconds);
         for (left, reader) in (0..self.readers.len()).rev().zip(self.readers) {
             let read = reader.run(self, side, if left == 0 { AND_DELETE } else { "" });
@@ -300,7 +305,7 @@ impl Load {
         topics::delete(&mut Connection::open(&side.addresses()[0]), self.topic);
     }
 
-    fn figures(&self, aims: &Aims, found: &Value, cpu_seconds: f64) -> Vec<Figure> {
+    fn figures(&self, aims: &Targets, found: &Value, cpu_seconds: f64) -> Vec<Figure> {
         let figure = |measure, unit, value| Figure::new(self.scenario, measure, unit, value);
         let rate = |measure, unit, path| Figure {
             target: aims.rate.map(Target::AtLeast),

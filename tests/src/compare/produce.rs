@@ -1,7 +1,7 @@
 //! The produce loads for one node and for three nodes. Each load is measured twice on each broker: with and
 //! without a sync before every acknowledgement. A load's topic name is also its name for `--loads`.
 
-use super::loads::{Aims, Load, Reader, load};
+use super::loads::{Load, Reader, Targets, load};
 use std::time::Duration;
 
 /// Duration of the long loads. It is long enough to include the kernel's writeback of dirty pages, which
@@ -43,10 +43,10 @@ const MANY_OUTSTANDING: &str = "--client native -c 2000 -s 256";
 
 const A: Load =
     named("A", "A: 256 B messages, 200 in flight, 4 native clients, 6 partitions", FEW_OUTSTANDING, 6)
-        .paired(durable(Some(3.0)), Aims { p99: Some(1.0), ..cached(1.2) });
+        .paired(durable(Some(3.0)), Targets { p99: Some(1.0), ..cached(1.2) });
 const B: Load =
     named("B", "B: 256 B messages, 2,000 in flight, one native client, 6 partitions", MANY_OUTSTANDING, 6)
-        .beside_disk(256)
+        .compared_with_disk(256)
         .paired(durable(Some(1.6)), cached(1.1));
 const C: Load = named(
     "C",
@@ -54,7 +54,7 @@ const C: Load = named(
     "--client native --clients 2 -c 20000 -s 100",
     6,
 )
-.beside_disk(100)
+.compared_with_disk(100)
 .paired(durable(Some(2.0)), cached(1.1));
 const D: Load = named(
     "D",
@@ -62,7 +62,7 @@ const D: Load = named(
     "--client native --clients 2 -c 4000 -s 1024",
     6,
 )
-.beside_disk(1024)
+.compared_with_disk(1024)
 .paired(durable(Some(1.4)), cached(1.1));
 const E: Load = named(
     "E",
@@ -78,7 +78,7 @@ const F: Load = named(
     1,
 )
 .by_java_producer()
-.paired(durable(Some(2.0)), Aims { p99: Some(1.0), ..cached(1.2) });
+.paired(durable(Some(2.0)), Targets { p99: Some(1.0), ..cached(1.2) });
 const G: Load = named(
     "G",
     "G: three nodes, 256 B messages, 200 in flight, 4 native clients, 6 partitions",
@@ -94,7 +94,7 @@ const H: Load = named(
 )
 .paired(durable(Some(1.6)), cached(1.1));
 
-const LIBRDKAFKA_CACHED: Aims = Aims { rate: Some(2.0), cpu: 0.2, p99: Some(0.4) };
+const LIBRDKAFKA_CACHED: Targets = Targets { rate: Some(2.0), cpu: 0.2, p99: Some(0.4) };
 
 /// The loads for one node.
 pub const ONE: &[Load] = &[
@@ -114,14 +114,14 @@ pub const ONE: &[Load] = &[
         "-c 128 -s 256 --rate-limit 20000",
         1,
     )
-    .paired(durable(None), Aims { rate: None, cpu: 0.5, p99: Some(0.5) }),
+    .paired(durable(None), Targets { rate: None, cpu: 0.5, p99: Some(0.5) }),
     named(
         "batches",
         "1 KiB records, batches of 64 KiB, 6 partitions",
         "-c 4000 -s 1024 --linger-ms 5 --batch-size 65536",
         6,
     )
-    .paired(durable(None), Aims { cpu: 0.3, ..cached(1.3) })
+    .paired(durable(None), Targets { cpu: 0.3, ..cached(1.3) })
     .read_back(READERS),
 ];
 
@@ -151,11 +151,11 @@ const fn named(name: &'static str, scenario: &'static str, arguments: &'static s
 }
 
 /// Returns the targets for durable mode, which is compared with Kafka's `flush.messages=1`.
-const fn durable(rate: Option<f64>) -> Aims {
-    Aims { rate, cpu: 0.4, p99: None }
+const fn durable(rate: Option<f64>) -> Targets {
+    Targets { rate, cpu: 0.4, p99: None }
 }
 
 /// Returns the targets for write caching, which is compared with Kafka's default configuration.
-const fn cached(rate: f64) -> Aims {
-    Aims { rate: Some(rate), cpu: 0.5, p99: None }
+const fn cached(rate: f64) -> Targets {
+    Targets { rate: Some(rate), cpu: 0.5, p99: None }
 }

@@ -5,7 +5,7 @@
 //! cipher suite. The loads use chronik-bench's native client, because the librdkafka in chronik-bench is
 //! built without TLS.
 
-use super::loads::{Aims, Load, Reader, load};
+use super::loads::{Load, Reader, Targets, load};
 use super::one::at;
 use crate::broker::server_binary;
 use crate::process::free_port;
@@ -24,7 +24,7 @@ const VERSION: &str = "TLSv1.3";
 
 const RULES: usize = 1_000;
 /// Number of ACLs per CreateAcls request.
-const RULES_AT_ONCE: usize = 100;
+const ACLS_PER_REQUEST: usize = 100;
 
 /// The security settings of the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub const TLS: &[Load] = &[
         6,
         (0.0, 0.0, 0.0),
     )
-    .aiming(Aims { rate: Some(1.1), cpu: 0.4, p99: None })
+    .with_targets(Targets { rate: Some(1.1), cpu: 0.4, p99: None })
     .read_back(READERS),
     load(
         "new TLS connections with full handshakes, one request per connection",
@@ -75,11 +75,11 @@ pub const TLS: &[Load] = &[
 const SMALL: &str = "--client native --clients 4 -c 200 -s 256";
 
 /// The baseline load without ACLs.
-pub const WITHOUT_RULES: &[Load] =
+pub const WITHOUT_ACLS: &[Load] =
     &[load("256 B messages, 200 in flight, plaintext, no ACLs", "rules-none", SMALL, 6, (1.1, 0.6, 1.0))];
 
 /// The load with ACLs.
-pub const WITH_RULES: &[Load] =
+pub const WITH_ACLS: &[Load] =
     &[load("256 B messages, 200 in flight, plaintext, 1,000 ACLs", "rules-many", SMALL, 6, (1.1, 0.6, 1.0))];
 
 impl Security {
@@ -176,7 +176,7 @@ pub(super) fn check(report: &Value) {
 
 /// Creates the ACLs. One ACL allows the load's requests. The rest are for other users and topics, and half of
 /// those use prefixed resource patterns.
-pub(super) fn make_rules(connection: &mut Connection) {
+pub(super) fn create_acls(connection: &mut Connection) {
     let rule = |name: &str, user: &str, operation| {
         acls::rule(ResourceType::Topic, name, user, operation, Permission::Allow)
     };
@@ -187,6 +187,6 @@ pub(super) fn make_rules(connection: &mut Connection) {
     });
     let rules: Vec<_> = std::iter::once(rule("*", "ANONYMOUS", Operation::All)).chain(of_others).collect();
     rules
-        .chunks(RULES_AT_ONCE)
+        .chunks(ACLS_PER_REQUEST)
         .for_each(|some| acls::create(connection, some).expect("the ACLs are created"));
 }

@@ -108,7 +108,7 @@ impl Side {
         };
         let side = Self { nodes, tls };
         if security == Security::Rules {
-            secured::make_rules(&mut Connection::open(&side.addresses()[0]));
+            secured::create_acls(&mut Connection::open(&side.addresses()[0]));
         }
         side
     }

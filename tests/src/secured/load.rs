@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::{Listener, Secured, WAYS};
+use super::{CLIENT_SETUPS, Listener, Secured};
 use crate::process::{Process, eventually};
 use crate::program::{go, java, node};
 use crate::toolchain::Toolchain;
@@ -19,7 +19,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
 pub type Sender = (&'static str, Toolchain, fn() -> Command);
 
 /// The clients that re-authenticate before their session expires.
-pub const RENEWING: [Sender; 3] =
+pub const REAUTHENTICATING: [Sender; 3] =
     [("java", Toolchain::Java, java), ("franz-go", Toolchain::Go, go), ("kafkajs", Toolchain::Node, node)];
 
 /// One running producer program.
@@ -47,7 +47,7 @@ impl Load {
         // The Java program sleeps for this many milliseconds after every 50 records. The others are slow
         // enough already.
         command.arg("50");
-        WAYS[0].tell(&mut command, cluster, user, None);
+        CLIENT_SETUPS[0].tell(&mut command, cluster, user, None);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Process::spawn(topic, &mut command).expect("the program starts");
         let output = process.child().stdout.take().expect("standard output is a pipe");

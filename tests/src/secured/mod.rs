@@ -21,9 +21,9 @@ use crate::broker::server_binary;
 use crate::cluster::logs;
 use crate::paths;
 use crate::process::{Process, eventually};
-pub use load::{Load, RENEWING, Sender};
+pub use load::{Load, REAUTHENTICATING, Sender};
 use node::Ports;
-pub use ways::{Listener, WAYS, Way};
+pub use ways::{CLIENT_SETUPS, Listener, Way};
 
 /// Time limit for the cluster to form. Forming takes only one election; the rest is a margin for a debug
 /// build on a machine that runs all tests at once.

@@ -29,7 +29,7 @@ pub struct Way {
 }
 
 /// All configurations. The first is the one that `security init` sets up.
-pub const WAYS: [Way; 5] = [
+pub const CLIENT_SETUPS: [Way; 5] = [
     Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-512" },
     Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "SCRAM-SHA-256" },
     Way { listener: Listener::Clients, protocol: "SASL_SSL", mechanism: "PLAIN" },

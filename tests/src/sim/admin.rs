@@ -50,7 +50,7 @@ const SUCCESSORS_MAX: u32 = 4;
 
 /// An admin request.
 #[derive(Clone, Debug)]
-pub enum AdminAsk {
+pub enum AdminRequest {
     /// Create a topic with this name.
     Create(String),
     /// Delete this topic.
@@ -66,7 +66,7 @@ pub enum AdminAsk {
     Move,
 }
 
-impl AdminAsk {
+impl AdminRequest {
     fn name(&self) -> &str {
         match self {
             Self::Create(name) | Self::Delete(name, _) | Self::Grow(name, _) | Self::Configure(name, ..) => {
@@ -90,7 +90,7 @@ enum Name {
 pub struct Names {
     known: BTreeMap<String, Name>,
     /// Names with a request that is in flight or has an unknown outcome.
-    busy: BTreeMap<String, Option<AdminAsk>>,
+    busy: BTreeMap<String, Option<AdminRequest>>,
     /// Number of times that each of [`NAMES`] has been replaced by another name.
     successors: BTreeMap<&'static str, u32>,
 }
@@ -124,10 +124,10 @@ impl Names {
 impl World {
     /// Requests a random metadata change, unless one is pending for the chosen topic name.
     pub(super) fn administrate(&mut self) {
-        let snapshot = self.some_snapshot();
+        let snapshot = self.random_snapshot();
         if snapshot.is_some_and(|snapshot| snapshot.topic(CONSUMER_OFFSETS).is_none()) {
             let request = ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]);
-            return self.ask_admin(CONSUMER_OFFSETS, AdminAsk::Internal, request);
+            return self.ask_admin(CONSUMER_OFFSETS, AdminRequest::Internal, request);
         }
         if self.plan.moves && self.rng.random_bool(0.3) {
             return self.move_replicas();
@@ -146,7 +146,7 @@ impl World {
 
     /// Reassigns the replicas of a random partition, or cancels its reassignment.
     fn move_replicas(&mut self) {
-        let Some(snapshot) = self.some_snapshot() else { return };
+        let Some(snapshot) = self.random_snapshot() else { return };
         let known = |topic: &&Arc<TopicView>| {
             [CONSUMER_OFFSETS, CHURN].contains(&&*topic.name) || self.model.topics.contains_key(&topic.id)
         };
@@ -158,7 +158,7 @@ impl World {
         let number = self.rng.random_range(0..topic.partitions.len());
         let mut nodes: Vec<i32> = snapshot.brokers.keys().map(|node| node.0).collect();
         nodes.shuffle(&mut self.rng);
-        let thins = self.rng.random_bool(0.2) && self.may_thin();
+        let thins = self.rng.random_bool(0.2) && self.may_reduce_replicas();
         nodes.truncate(self.plan.replicas() - usize::from(thins));
         let wanted = (!self.rng.random_bool(0.15)).then_some(nodes);
         let Some(target) = self.some_shard_0() else { return };
@@ -172,7 +172,7 @@ impl World {
             .with_allow_replication_factor_change(true)
             .with_topics(vec![row]);
         self.count("move");
-        let ask = Asked::Admin(AdminAsk::Move);
+        let ask = Asked::Admin(AdminRequest::Move);
         let request = Request::Controller {
             request: Box::new(ControllerRequest::Reassign(request)),
             timeout_ms: TIMEOUT_MS,
@@ -196,7 +196,7 @@ impl World {
         Ok(())
     }
 
-    fn ask_admin(&mut self, name: &str, ask: AdminAsk, request: ControllerRequest) {
+    fn ask_admin(&mut self, name: &str, ask: AdminRequest, request: ControllerRequest) {
         if self.clients.admin.busy.contains_key(name) {
             return;
         }
@@ -250,7 +250,7 @@ impl World {
             .with_replication_factor(self.plan.replicas() as i16)
             .with_configs(pairs.collect());
         let request = CreateTopicsRequest::default().with_topics(vec![topic]);
-        self.ask_admin(name, AdminAsk::Create(name.to_owned()), ControllerRequest::CreateTopics(request));
+        self.ask_admin(name, AdminRequest::Create(name.to_owned()), ControllerRequest::CreateTopics(request));
     }
 
     fn delete(&mut self, name: &str, id: Uuid) {
@@ -264,7 +264,7 @@ impl World {
         let request = DeleteTopicsRequest::default().with_topics(vec![topic]);
         self.ask_admin(
             name,
-            AdminAsk::Delete(name.to_owned(), id),
+            AdminRequest::Delete(name.to_owned(), id),
             ControllerRequest::DeleteTopics(request, 6),
         );
     }
@@ -282,7 +282,7 @@ impl World {
         let request = CreatePartitionsRequest::default().with_topics(vec![topic]);
         self.ask_admin(
             name,
-            AdminAsk::Grow(name.to_owned(), count),
+            AdminRequest::Grow(name.to_owned(), count),
             ControllerRequest::CreatePartitions(request),
         );
     }
@@ -304,16 +304,16 @@ impl World {
             .with_resource_name(text(name))
             .with_configs(vec![config]);
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let ask = AdminAsk::Configure(name.to_owned(), id, value);
+        let ask = AdminRequest::Configure(name.to_owned(), id, value);
         self.ask_admin(name, ask, ControllerRequest::IncrementalAlterConfigs(request));
     }
 
     /// Handles a change with an unknown outcome. The topic name is not used again until the next metadata
     /// check reveals its state.
-    pub(super) fn admin_not_decided(&mut self, ask: &AdminAsk) {
+    pub(super) fn admin_not_decided(&mut self, ask: &AdminRequest) {
         match ask {
-            AdminAsk::Move => {}
-            AdminAsk::Internal => {
+            AdminRequest::Move => {}
+            AdminRequest::Internal => {
                 self.clients.admin.busy.remove(CONSUMER_OFFSETS);
             }
             ask if self.plan.moves => self.clients.admin.succeed(ask.name()),
@@ -322,15 +322,15 @@ impl World {
     }
 
     /// Checks the response to a metadata change.
-    pub(super) fn administrated(
+    pub(super) fn check_admin_response(
         &mut self,
         node: usize,
         asked_us: u64,
-        ask: &AdminAsk,
+        ask: &AdminRequest,
         reply: &ControllerReply,
     ) -> Result<(), String> {
         let (name, code) = match (ask, reply) {
-            (AdminAsk::Internal, reply) => {
+            (AdminRequest::Internal, reply) => {
                 self.clients.admin.busy.remove(CONSUMER_OFFSETS);
                 return match reply {
                     ControllerReply::AutoCreate(failed) if !failed.is_empty() && self.plan.nodes == 1 => {
@@ -351,17 +351,17 @@ impl World {
                 self.admin_not_decided(ask);
                 return Ok(());
             }
-            (AdminAsk::Move, ControllerReply::Reassign(reply)) => return self.replicas_moved(reply),
-            (AdminAsk::Create(name), ControllerReply::CreateTopics(reply)) => {
+            (AdminRequest::Move, ControllerReply::Reassign(reply)) => return self.replicas_moved(reply),
+            (AdminRequest::Create(name), ControllerReply::CreateTopics(reply)) => {
                 (name, reply.topics[0].error_code)
             }
-            (AdminAsk::Delete(name, _), ControllerReply::DeleteTopics(reply)) => {
+            (AdminRequest::Delete(name, _), ControllerReply::DeleteTopics(reply)) => {
                 (name, reply.responses[0].error_code)
             }
-            (AdminAsk::Grow(name, _), ControllerReply::CreatePartitions(reply)) => {
+            (AdminRequest::Grow(name, _), ControllerReply::CreatePartitions(reply)) => {
                 (name, reply.results[0].error_code)
             }
-            (AdminAsk::Configure(name, ..), ControllerReply::IncrementalAlterConfigs(reply)) => {
+            (AdminRequest::Configure(name, ..), ControllerReply::IncrementalAlterConfigs(reply)) => {
                 (name, reply.responses[0].error_code)
             }
             (ask, reply) => return Err(format!("unexpected response to {ask:?}: {reply:?}")),
@@ -395,7 +395,7 @@ impl World {
         let Some(snapshot) = self.nodes[node].snapshot.clone() else { return Ok(()) };
         let view = snapshot.topic(name).cloned();
         match ask {
-            AdminAsk::Create(name) => {
+            AdminRequest::Create(name) => {
                 let Some(view) = view else {
                     return Err(format!("{name} was created but is missing on node {node}, which responded"));
                 };
@@ -411,28 +411,28 @@ impl World {
                 }
                 self.topic_appeared(&view)
             }
-            AdminAsk::Delete(name, id) => {
+            AdminRequest::Delete(name, id) => {
                 if view.is_some_and(|view| view.id == *id) {
                     return Err(format!("{name} was deleted but is still on node {node}, which responded"));
                 }
-                self.topic_went(name, *id);
+                self.topic_deleted(name, *id);
                 Ok(())
             }
-            AdminAsk::Grow(name, count) => match view {
+            AdminRequest::Grow(name, count) => match view {
                 Some(view) if view.partitions.len() as i32 == *count => self.topic_appeared(&view),
                 view => Err(format!("{name} should have {count} partitions: {view:?}")),
             },
-            AdminAsk::Configure(_, id, value) => {
+            AdminRequest::Configure(_, id, value) => {
                 if let Some(topic) = self.model.topics.get_mut(id) {
                     topic.segment_ms = (Some(*value), Vec::new());
                 }
                 Ok(())
             }
-            AdminAsk::Internal | AdminAsk::Move => Ok(()),
+            AdminRequest::Internal | AdminRequest::Move => Ok(()),
         }
     }
 
-    fn topic_went(&mut self, name: &str, id: Uuid) {
+    fn topic_deleted(&mut self, name: &str, id: Uuid) {
         self.clients.admin.known.insert(name.to_owned(), Name::Absent);
         if let Some(topic) = self.model.topics.get_mut(&id) {
             topic.deleted = true;
@@ -491,11 +491,11 @@ impl World {
             let known = self.clients.admin.known.get(name).copied().unwrap_or(Name::Absent);
             match (known, &view, &open) {
                 (Name::Absent, None, _) => {}
-                (Name::Absent, Some(view), Some(AdminAsk::Create(_))) => self.topic_appeared(view)?,
-                (Name::Present(id), None, Some(AdminAsk::Delete(..))) => self.topic_went(name, id),
+                (Name::Absent, Some(view), Some(AdminRequest::Create(_))) => self.topic_appeared(view)?,
+                (Name::Present(id), None, Some(AdminRequest::Delete(..))) => self.topic_deleted(name, id),
                 (Name::Present(id), Some(view), _) if view.id == id => {
                     let before = self.model.topics.get(&id).map_or(0, |topic| topic.partitions.len());
-                    let may_grow = matches!(open, Some(AdminAsk::Grow(..)));
+                    let may_grow = matches!(open, Some(AdminRequest::Grow(..)));
                     if view.partitions.len() != before && !may_grow {
                         return Err(format!("{name} had {before} partitions, now {}", view.partitions.len()));
                     }

@@ -22,7 +22,7 @@ impl World {
     /// `stale` lists the Raft groups that already had a newer leader on another node when `node` responded.
     /// For a short time, a response for such a group may show an older state than the new leader has
     /// reported.
-    pub(super) fn check_answer(
+    pub(super) fn check_response(
         &mut self,
         node: usize,
         asked_us: u64,
@@ -59,11 +59,11 @@ impl World {
                 self.fetched_nearby(place, offset, outcome)
             }
             (Asked::EpochEnd(place, query, floor), Reply::EpochEnds(answers)) => {
-                self.epoch_told(place, query, floor, answers[0], stale)
+                self.check_epoch_end(place, query, floor, answers[0], stale)
             }
             (Asked::Offsets(place, timestamp, floor), Reply::Offsets(answers)) => {
                 let floor = self.floor_for(place, floor, stale);
-                self.offset_told(place, timestamp, floor, answers[0])
+                self.check_list_offsets(place, timestamp, floor, answers[0])
             }
             (Asked::DeleteRecords(place, target, floor), Reply::Deleted(outcomes)) => match outcomes[0] {
                 Ok(KafkaOffset(low)) if low < target => Err(format!(
@@ -76,8 +76,10 @@ impl World {
                 Err(ErrorCode::OffsetOutOfRange) => Err(format!("{place:?}: {target} is out of range")),
                 Err(code) => self.may_fail(place, code),
             },
-            (Asked::Admin(ask), Reply::Controller(reply)) => self.administrated(node, asked_us, &ask, &reply),
-            (Asked::Rights(fact), Reply::Controller(reply)) => self.rights_told(fact, &reply),
+            (Asked::Admin(ask), Reply::Controller(reply)) => {
+                self.check_admin_response(node, asked_us, &ask, &reply)
+            }
+            (Asked::Rights(fact), Reply::Controller(reply)) => self.check_acl_response(fact, &reply),
             (Asked::ProducerId(number), Reply::ProducerId(given)) => {
                 self.clients.producers[number].asking = false;
                 let Ok(id) = given else { return Ok(()) };
@@ -92,16 +94,16 @@ impl World {
             }
             (Asked::Committed(group, place, floor), Reply::Group(response)) => {
                 let floor = floor.filter(|_| stale.is_empty());
-                self.committed_told(&group, place, floor, &response)
+                self.check_offset_fetch(&group, place, floor, &response)
             }
-            (Asked::Member(ask), Reply::Group(response)) => self.member_told(ask, &response),
+            (Asked::Member(ask), Reply::Group(response)) => self.check_member_response(ask, &response),
             (Asked::Consumer(ask), reply) => self
-                .consumer_told(ask, asked_us, reply, !stale.is_empty())
+                .check_consumer_response(ask, asked_us, reply, !stale.is_empty())
                 .map(|()| self.consumers_follow_up()),
-            (Asked::Sharer(ask), reply) => self.sharer_told(ask, asked_us, reply),
-            (Asked::Mover(ask), reply) => self.mover_told(ask, reply),
+            (Asked::ShareTestMember(ask), reply) => self.check_share_response(ask, asked_us, reply),
+            (Asked::Mover(ask), reply) => self.check_txn_response(ask, reply),
             (Asked::Moved(partition, stable), Reply::Fetch(outcomes)) => {
-                self.moved_told(partition, stable, outcomes, stale)
+                self.check_committed_fetch(partition, stable, outcomes, stale)
             }
             (Asked::MovedOffset(mover), reply) => {
                 self.moved_offset_told(mover, Some(reply));
@@ -354,7 +356,7 @@ impl World {
         Ok(())
     }
 
-    fn offset_told(
+    fn check_list_offsets(
         &mut self,
         place: Place,
         timestamp: i64,
@@ -410,7 +412,7 @@ impl World {
         }
     }
 
-    fn committed_told(
+    fn check_offset_fetch(
         &mut self,
         group: &str,
         place: Place,

@@ -47,7 +47,7 @@ impl World {
     pub(super) fn produce_idempotent(&mut self) {
         let number = self.rng.random_range(0..self.clients.producers.len());
         let Some(id) = self.clients.producers[number].id else { return self.ask_producer_id(number) };
-        let Some((place, target)) = self.some_place() else { return };
+        let Some((place, target)) = self.random_partition() else { return };
         let lane = self.clients.producers[number].lanes.entry(place).or_default();
         if lane.wants_resend() {
             return self.resend(number, place, target);
@@ -92,7 +92,7 @@ impl World {
     /// Deliberately sends a duplicate of an in-flight batch or of the last acknowledged batch.
     pub(super) fn repeat_on_purpose(&mut self) {
         let number = self.rng.random_range(0..self.clients.producers.len());
-        let Some((place, target)) = self.some_place() else { return };
+        let Some((place, target)) = self.random_partition() else { return };
         let Some(lane) = self.clients.producers[number].lanes.get_mut(&place) else { return };
         let newest = lane.unacknowledged.back_mut();
         let again = match newest {
@@ -113,7 +113,7 @@ impl World {
 
     /// Produces batches without a producer ID. They are never retried.
     pub(super) fn produce_plain(&mut self) {
-        let Some((_, target)) = self.some_place() else { return };
+        let Some((_, target)) = self.random_partition() else { return };
         let mut items = Vec::new();
         self.add_plain(&mut items, target);
         self.add_plain(&mut items, target);
@@ -123,7 +123,7 @@ impl World {
     }
 
     fn add_plain(&mut self, items: &mut Vec<(RaftGroupId, InRequest)>, to: Target) {
-        let Some((place, target)) = self.some_place() else { return };
+        let Some((place, target)) = self.random_partition() else { return };
         let same = target.node == to.node && target.shard == to.shard;
         if same && items.iter().all(|(group, _)| *group != target.group) {
             let sent = self.new_batch(place, None);
@@ -173,11 +173,11 @@ impl World {
     /// Fetches one or two partitions from random offsets. At the end of a partition log, the fetch waits for
     /// more data.
     pub(super) fn fetch_something(&mut self) {
-        let Some((_, to)) = self.some_place() else { return };
+        let Some((_, to)) = self.random_partition() else { return };
         let mut asked = Vec::new();
         let mut items = Vec::new();
         for _ in 0..self.rng.random_range(1..=2) {
-            let Some((place, target)) = self.some_place() else { return };
+            let Some((place, target)) = self.random_partition() else { return };
             let same = target.node == to.node && target.shard == to.shard;
             if !same || items.iter().any(|item: &FetchItem| item.group == target.group) {
                 continue;
@@ -218,7 +218,7 @@ impl World {
     }
 
     pub(super) fn ask_offsets(&mut self) {
-        let Some((place, target)) = self.some_place() else { return };
+        let Some((place, target)) = self.random_partition() else { return };
         let now_ms = WALL_START_MS + (self.now_us() / 1_000) as i64;
         let timestamp = match self.rng.random_range(0..5) {
             0 => -2,
@@ -233,7 +233,7 @@ impl World {
     }
 
     pub(super) fn delete_records(&mut self) {
-        let Some((place, target)) = self.some_place() else { return };
+        let Some((place, target)) = self.random_partition() else { return };
         let floor = self.model.floor(place);
         if floor.high_watermark == 0 || self.rng.random_bool(0.5) || self.is_compacted(place) {
             return;
@@ -266,7 +266,7 @@ impl World {
     /// Returns a partition to commit an offset for, and the consumer group's coordinator. The topic may be
     /// deleted concurrently.
     fn place_to_commit(&mut self, group: &str) -> Option<(Place, Target)> {
-        let snapshot = self.some_snapshot()?;
+        let snapshot = self.random_snapshot()?;
         // Runs with several nodes and no reassignments are used to detect planted bugs with known seeds. They
         // therefore always use the topic that is never deleted.
         let topic = match self.plan.moves || self.plan.nodes == 1 {
@@ -324,7 +324,7 @@ impl World {
 
     /// Returns shard 0 of a random responsive node. Any node accepts metadata requests.
     pub(super) fn some_shard_0(&mut self) -> Option<Target> {
-        let snapshot = self.some_snapshot()?;
+        let snapshot = self.random_snapshot()?;
         self.target(node_number(snapshot.node), RaftGroupId::METADATA)
     }
 

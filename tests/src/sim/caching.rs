@@ -18,7 +18,7 @@ use rand::Rng;
 use super::clients::{Asked, InRequest, Target};
 use super::records::Place;
 use super::setup::{node_id, node_number};
-use super::world::{Happening, Phase, World};
+use super::world::{Phase, World, WorldEvent};
 
 /// The `flush.ms` of all topics in a run.
 pub(super) const WINDOW_MS: u64 = 40;
@@ -38,7 +38,7 @@ pub enum Caching {
 
 /// A batch that was acknowledged before its commit.
 #[derive(Clone, Debug)]
-struct Promise {
+struct EarlyAck {
     group: RaftGroupId,
     index: RaftIndex,
     term: Term,
@@ -62,7 +62,7 @@ struct Unsynced {
 /// The early acknowledgements and the power cuts of a run.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    promises: Vec<Promise>,
+    promises: Vec<EarlyAck>,
     /// For each node that is down, the entries that its last process left in its write caches.
     left: BTreeMap<usize, Vec<Unsynced>>,
     /// Entries lost to power cuts, as (node, time, entries).
@@ -80,7 +80,7 @@ pub struct Ledger {
 impl World {
     /// Sends several batches to one partition at once, so that they are in flight together.
     pub(super) fn produce_burst(&mut self) {
-        if let Some((place, target)) = self.some_place() {
+        if let Some((place, target)) = self.random_partition() {
             self.produce_burst_to(place, target);
         }
     }
@@ -99,13 +99,13 @@ impl World {
         let ([group], [outcome]) = (&pending.groups[..], &outcomes[..]) else { return Ok(()) };
         let is_waited_for = !matches!(pending.asked, Asked::ProduceUntracked(_, Acks::Leader));
         let early = (outcome.error == ErrorCode::None && is_waited_for)
-            .then(|| self.promise_of(node, *group, outcome.base_offset, pending.asked_us));
+            .then(|| self.early_ack_of(node, *group, outcome.base_offset, pending.asked_us));
         let Some(promise) = early.flatten() else { return Ok(()) };
         if self.plan.caching.is_none() || matches!(pending.asked, Asked::Mover(_)) {
             return Err(format!("acknowledged before its commit: {promise:?}, {:?}", pending.asked));
         }
         self.count("early acknowledgements");
-        self.check_promise(&promise)?;
+        self.check_early_ack(&promise)?;
         self.plan_strike(&promise);
         self.ledger.promises.push(promise);
         Ok(())
@@ -115,15 +115,15 @@ impl World {
         self.nodes[node].hosts.iter().map(|host| &host.shard).find(|shard| shard.driver().contains(group))
     }
 
-    /// Returns the [`Promise`] for the batch at `offset`. Returns `None` if the leader has applied the batch,
+    /// Returns the [`EarlyAck`] for the batch at `offset`. Returns `None` if the leader has applied the batch,
     /// or is the only voter and has synced it.
-    fn promise_of(
+    fn early_ack_of(
         &self,
         node: usize,
         group: RaftGroupId,
         offset: KafkaOffset,
         asked_us: u64,
-    ) -> Option<Promise> {
+    ) -> Option<EarlyAck> {
         let shard = self.shard_with(node, group)?;
         let partition =
             shard.partitions().get(&group).filter(|partition| partition.high_watermark <= offset)?;
@@ -135,7 +135,7 @@ impl World {
         let is_synced_alone = voters == [node] && driver.persisted(group)? >= entry.index;
         let (index, term, acknowledged_us) = (entry.index, entry.term, self.now_us());
         let changed_at = driver.state(group)?.configuration_index;
-        (!is_synced_alone).then_some(Promise {
+        (!is_synced_alone).then_some(EarlyAck {
             group,
             index,
             term,
@@ -151,8 +151,8 @@ impl World {
     /// - Every voter has received the entry.
     /// - Every voter has synced an entry after the last membership change.
     /// - No older early acknowledgement has waited longer than `flush.ms` for its commit.
-    fn check_promise(&self, promise: &Promise) -> Result<(), String> {
-        let Promise { group, index, term, .. } = *promise;
+    fn check_early_ack(&self, promise: &EarlyAck) -> Result<(), String> {
+        let EarlyAck { group, index, term, .. } = *promise;
         let lacks = |node: &&usize| {
             let Some(driver) = self.shard_with(**node, group).map(Shard::driver) else { return false };
             self.ledger.ended_us.get(node).is_none_or(|ended_us| *ended_us < promise.asked_us)
@@ -167,7 +167,7 @@ impl World {
             ));
         }
         // Nodes count whole milliseconds.
-        let is_overdue = |older: &&Promise| {
+        let is_overdue = |older: &&EarlyAck| {
             (older.group, older.term) == (group, term)
                 && older.index.0 > self.watch.committed(group)
                 && older.acknowledged_us + (WINDOW_MS + 1) * 1_000 < promise.acknowledged_us
@@ -182,10 +182,10 @@ impl World {
 
     /// Resolves the early acknowledgements whose index is committed. With `is_final`, nothing more will be
     /// committed, so all are resolved.
-    pub(super) fn settle_promises(&mut self, is_final: bool) -> Result<(), String> {
+    pub(super) fn resolve_early_acks(&mut self, is_final: bool) -> Result<(), String> {
         let is_decided =
-            |promise: &mut Promise| is_final || self.watch.committed(promise.group) >= promise.index.0;
-        let decided: Vec<Promise> = self.ledger.promises.extract_if(.., is_decided).collect();
+            |promise: &mut EarlyAck| is_final || self.watch.committed(promise.group) >= promise.index.0;
+        let decided: Vec<EarlyAck> = self.ledger.promises.extract_if(.., is_decided).collect();
         for promise in decided {
             let is_deleted = (0..self.plan.nodes).all(|node| self.shard_with(node, promise.group).is_none());
             let is_committed = self.watch.committed(promise.group) >= promise.index.0;
@@ -253,7 +253,7 @@ impl World {
 
     /// Randomly schedules a fault for the time in which the batch is acknowledged but not yet synced. A fault
     /// is more likely after a membership change.
-    fn plan_strike(&mut self, promise: &Promise) {
+    fn plan_strike(&mut self, promise: &EarlyAck) {
         let is_after_change = promise.changed_at.0 > 0 && promise.index.0 <= promise.changed_at.0 + 6;
         let may_strike =
             self.phase == Phase::Work && self.plan.crashes > 0 && self.ledger.strikes < STRIKES_MAX;
@@ -269,7 +269,7 @@ impl World {
             promise.voters.iter().for_each(|node| self.nodes[*node].stalled_until_us = until_us);
             after_us = self.rng.random_range(0..stall_us * 2);
         }
-        self.queue.after(after_us, Happening::Strike(promise.voters.clone()));
+        self.queue.after(after_us, WorldEvent::Strike(promise.voters.clone()));
     }
 
     /// When a follower sends a cache report, also redelivers its report from an older term, if that one has a

@@ -11,7 +11,7 @@ use chronik_wal::types::KafkaOffset;
 use rand::Rng;
 
 use super::clients::Asked;
-use super::movers::{ASK_MS, Fate, MoverAsk, origin};
+use super::movers::{ASK_MS, TxnOutcome, TxnProducerRequest, origin};
 use super::world::World;
 use crate::topics::text;
 
@@ -24,7 +24,7 @@ impl World {
     pub(super) fn churn(&mut self) {
         let Some(target) = self.partition_target(CHURN, 0) else { return };
         let end = self.watch.committed_offset(target.group);
-        let asked = Asked::Mover(MoverAsk::Churn);
+        let asked = Asked::Mover(TxnProducerRequest::Churn);
         if self.plan.recreates && self.rng.random_bool(0.15) {
             let Some(target) = self.some_shard_0() else { return };
             let topic = DeleteTopicState::default().with_name(Some(text(CHURN).into()));
@@ -58,7 +58,9 @@ impl World {
             let (mover, number, _) = origin(value);
             let known = self.movers.all.get(mover).and_then(|mover| mover.transactions.get(&number));
             let fate = known.map(|(_, fate)| *fate);
-            if fate.is_none_or(|fate| fate == if commits { Fate::Aborted } else { Fate::Committed }) {
+            if fate
+                .is_none_or(|fate| fate == if commits { TxnOutcome::Aborted } else { TxnOutcome::Committed })
+            {
                 return Err(format!(
                     "{CHURN}: transaction {number} of producer {mover} was reported as {fate:?}, but its \
                      marker has commit = {commits}"

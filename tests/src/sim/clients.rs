@@ -15,18 +15,18 @@ use chronik_wal::types::{RaftGroupId, ShardId};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use super::admin::AdminAsk;
+use super::admin::AdminRequest;
 use super::caching::Caching;
-use super::consumers::ConsumerAsk;
-use super::groups::MemberAsk;
+use super::consumers::ConsumerRequest;
+use super::groups::MemberRequest;
 use super::model::Bounds;
-use super::movers::MoverAsk;
+use super::movers::TxnProducerRequest;
 use super::node::Node;
 use super::records::{Place, Sent};
 use super::rights::Fact;
 use super::setup::{RunPlan, node_number};
-use super::sharers::SharerAsk;
-use super::world::{Happening, Phase, World};
+use super::sharers::ShareConsumerRequest;
+use super::world::{Phase, World, WorldEvent};
 
 /// Maximum time by which a response may exceed the request's timeout, to allow for message delivery, shard
 /// steps and slow jobs.
@@ -57,7 +57,7 @@ pub struct Unacknowledged {
 
 /// The state of one idempotent producer for one partition.
 #[derive(Clone, Debug, Default)]
-pub struct Lane {
+pub struct ProducerPartitionState {
     pub(super) next_sequence: i32,
     /// Number of batches sent so far.
     pub(super) batches: u64,
@@ -78,7 +78,7 @@ pub struct Lane {
 pub struct Producer {
     pub(super) id: Option<i64>,
     pub(super) asking: bool,
-    pub(super) lanes: BTreeMap<Place, Lane>,
+    pub(super) lanes: BTreeMap<Place, ProducerPartitionState>,
 }
 
 /// A batch in a produce request.
@@ -110,7 +110,7 @@ pub enum Asked {
     /// DeleteRecords, up to an offset.
     DeleteRecords(Place, i64, Bounds),
     /// A metadata change.
-    Admin(AdminAsk),
+    Admin(AdminRequest),
     /// A change of a user's password or ACLs.
     Rights(Fact),
     /// A request for a producer ID.
@@ -120,13 +120,13 @@ pub enum Asked {
     /// OffsetFetch of a consumer group, with the latest offset known to be committed.
     Committed(String, Place, Option<i64>),
     /// A request from the classic consumer group member to its coordinator.
-    Member(MemberAsk),
+    Member(MemberRequest),
     /// A request from a member of the consumer group that uses the new protocol.
-    Consumer(ConsumerAsk),
+    Consumer(ConsumerRequest),
     /// A request from a member of the share group.
-    Sharer(SharerAsk),
+    ShareTestMember(ShareConsumerRequest),
     /// A request from a transactional producer.
-    Mover(MoverAsk),
+    Mover(TxnProducerRequest),
     /// A `read_committed` fetch, with the last stable offset known when it was sent.
     Moved(i32, i64),
     /// OffsetFetch for the offset that a transactional producer has committed.
@@ -209,7 +209,7 @@ impl World {
         self.check_deadlines()?;
         self.lose_patience();
         self.note_troubles();
-        self.knock()?;
+        self.probe_authorization()?;
         if self.nodes.iter().any(|node| node.is_up()) {
             let is_deleting = self.phase == Phase::Work
                 && self.clients.operations + 1 >= self.plan.operations
@@ -222,7 +222,7 @@ impl World {
         }
         if self.phase != Phase::Done {
             let delay_us = self.rng.random_range(50..self.clients.pace_us);
-            self.queue.after(delay_us, Happening::Clients);
+            self.queue.after(delay_us, WorldEvent::Clients);
         }
         Ok(())
     }
@@ -273,7 +273,7 @@ impl World {
         if self.plan.transacts && self.rng.random_bool(0.3) {
             return match self.rng.random_range(0..30) {
                 0 => self.replace_some_mover(),
-                1..7 => self.read_moved(),
+                1..7 => self.read_committed_records(),
                 _ => self.move_on(),
             };
         }
@@ -345,13 +345,13 @@ impl World {
             self.count("given up");
             self.clients.gone.insert(id);
             if let Some(pending) = self.pending.remove(&id) {
-                self.not_decided(pending.asked);
+                self.outcome_unknown(pending.asked);
             }
         }
     }
 
     /// Returns a client's view of the cluster: the metadata of a random responsive node.
-    pub(super) fn some_snapshot(&mut self) -> Option<Arc<Snapshot>> {
+    pub(super) fn random_snapshot(&mut self) -> Option<Arc<Snapshot>> {
         // A node that has not joined a cluster yet has no metadata.
         let knows = |node: &&Node| node.snapshot.as_ref().is_some_and(|known| known.cluster_id.is_some());
         let up = self.nodes.iter().filter(|node| node.is_up() && !node.paused).filter(knows);
@@ -365,14 +365,14 @@ impl World {
     }
 
     /// Returns a random partition to produce to, and its leader according to the client's metadata.
-    pub(super) fn some_place(&mut self) -> Option<(Place, Target)> {
+    pub(super) fn random_partition(&mut self) -> Option<(Place, Target)> {
         let places = self.places();
         (!places.is_empty()).then(|| places[self.rng.random_range(0..places.len())])
     }
 
     /// Returns every partition that clients can see and whose leader they can reach.
     pub(super) fn places(&mut self) -> Vec<(Place, Target)> {
-        let Some(snapshot) = self.some_snapshot() else { return Vec::new() };
+        let Some(snapshot) = self.random_snapshot() else { return Vec::new() };
         let mut places = Vec::new();
         for topic in snapshot.topics.values().filter(|topic| &*topic.name != CONSUMER_OFFSETS) {
             if !self.model.topics.contains_key(&topic.id) {
@@ -418,7 +418,7 @@ impl World {
                     }
                 }
             }
-            self.not_decided(pending.asked);
+            self.outcome_unknown(pending.asked);
             return Ok(());
         }
         // Treat a response that arrives at the timeout as an unknown outcome. If a node's disk was full the
@@ -430,12 +430,12 @@ impl World {
             && self.now_us() >= pending.asked_us + late_us
         {
             self.count("answered late");
-            self.not_decided(pending.asked);
+            self.outcome_unknown(pending.asked);
             return Ok(());
         }
         self.check_stale(&pending, &reply, stale)?;
         let (node, asked) = (pending.node, pending.asked.clone());
-        self.check_answer(node, pending.asked_us, pending.asked, reply, stale)
+        self.check_response(node, pending.asked_us, pending.asked, reply, stale)
             .map_err(|why| format!("{why}; response from node {node}, {stale:?}: {asked:?}"))
     }
 
@@ -446,13 +446,13 @@ impl World {
         for id in lost {
             self.clients.gone.insert(id);
             if let Some(pending) = self.pending.remove(&id) {
-                self.not_decided(pending.asked);
+                self.outcome_unknown(pending.asked);
             }
         }
     }
 
     /// Handles a request whose outcome is unknown.
-    pub(super) fn not_decided(&mut self, asked: Asked) {
+    pub(super) fn outcome_unknown(&mut self, asked: Asked) {
         match asked {
             Asked::Produce(items) => {
                 for item in items {
@@ -467,7 +467,7 @@ impl World {
             }
             Asked::Member(ask) => self.member_not_decided(ask),
             Asked::Consumer(ask) => self.consumer_not_decided(ask),
-            Asked::Sharer(ask) => self.sharer_not_decided(&ask),
+            Asked::ShareTestMember(ask) => self.sharer_not_decided(&ask),
             Asked::Mover(ask) => self.mover_not_decided(&ask),
             Asked::Moved(partition, _) => self.moved_not_decided(partition),
             Asked::MovedOffset(mover) => self.moved_offset_told(mover, None),
@@ -485,12 +485,12 @@ impl World {
         }
     }
 
-    pub(super) fn lane(&mut self, item: &InRequest) -> Option<&mut Lane> {
+    pub(super) fn lane(&mut self, item: &InRequest) -> Option<&mut ProducerPartitionState> {
         self.clients.producers.get_mut(item.producer?)?.lanes.get_mut(&item.sent.place)
     }
 }
 
-impl Lane {
+impl ProducerPartitionState {
     /// Whether a new batch may be sent: no batch needs a retry, and the in-flight window has space.
     ///
     /// A partition accepts any first sequence number from a producer that it does not know. So in a cluster,

@@ -18,7 +18,7 @@ use chronik_core::coordinator::{GroupResponse, RequestKind};
 use chronik_core::shard::message::{Reply, Request};
 use chronik_core::shard::{Event, Shard};
 use chronik_net::codec::modern::{
-    ConsumerHeartbeat, HeartbeatAnswer, ModernRequest, ModernResponse, Partitions,
+    ConsumerHeartbeat, GroupHeartbeatResponse, ModernRequest, ModernResponse, Partitions,
 };
 use rand::Rng;
 
@@ -86,7 +86,7 @@ impl Consumer {
 
 /// A request to the consumer group's coordinator.
 #[derive(Clone, Copy, Debug)]
-pub enum ConsumerAsk {
+pub enum ConsumerRequest {
     /// The heartbeat of this member.
     Beat(usize),
     /// A heartbeat with an epoch that no member has.
@@ -102,8 +102,8 @@ impl World {
     pub(super) fn consumer_step(&mut self) {
         let Some(topic_id) = self.queue_id() else { return };
         let (place, now_us) = (self.rng.random_range(0..self.consumers.all.len()), self.now_us());
-        let has_whims = self.phase == Phase::Work && now_us / CALM_US % 3 < 2;
-        let whim = if has_whims { self.rng.random_range(0..30) } else { u32::MAX };
+        let may_change_membership = self.phase == Phase::Work && now_us / CALM_US % 3 < 2;
+        let action_roll = if may_change_membership { self.rng.random_range(0..30) } else { u32::MAX };
         let member = &mut self.consumers.all[place];
         if member.is_asking || (now_us < member.sleeps_until_us && self.phase == Phase::Work) {
             return;
@@ -115,7 +115,7 @@ impl World {
         let classic =
             (self.plan.migrates && self.rng.random_ratio(2, 3)).then(|| Classic::new(self.rng.random()));
         let successor = Consumer { life: member.life + 1, classic, ..Consumer::default() };
-        let ask = match whim {
+        let ask = match action_roll {
             // Keep this case rare, because a crashed or paused member blocks a classic rebalance for a whole
             // session timeout.
             0 if self.plan.migrates && self.rng.random_ratio(29, 30) => return,
@@ -123,30 +123,30 @@ impl World {
             0 => return member.sleeps_until_us = now_us + self.rng.random_range(0..2 * SESSION_US),
             1..5 => {
                 if let Some(classic) = std::mem::replace(member, successor).classic {
-                    return self.ask_classic(ConsumerAsk::Leave, classic.leave());
+                    return self.ask_classic(ConsumerRequest::Leave, classic.leave());
                 }
                 beat.member_epoch = -1;
-                ConsumerAsk::Leave
+                ConsumerRequest::Leave
             }
             5 => {
                 beat.member_epoch += 1_000;
-                ConsumerAsk::Lie
+                ConsumerRequest::Lie
             }
             // Skip this check in runs with migrations, because a group that converts to the classic protocol
             // legitimately loses its epoch.
             6..10 if !self.plan.migrates => {
-                let ask = Asked::Consumer(ConsumerAsk::Describe(self.consumers.epoch));
+                let ask = Asked::Consumer(ConsumerRequest::Describe(self.consumers.epoch));
                 return self.ask_modern(ask, ModernRequest::ConsumerGroupDescribe(about(GROUP)));
             }
             _ => {
                 // The member may be slow to revoke a partition.
                 member.reads.retain(|number| {
-                    now_us < member.lease_ends_us && (whim < 16 || member.given.contains(number))
+                    now_us < member.lease_ends_us && (action_roll < 16 || member.given.contains(number))
                 });
                 member.is_asking = true;
                 if let Some(classic) = &mut member.classic {
                     let request = classic.request(&mut member.reads);
-                    return self.ask_classic(ConsumerAsk::Beat(place), request);
+                    return self.ask_classic(ConsumerRequest::Beat(place), request);
                 }
                 if member.is_known {
                     (beat.rebalance_timeout_ms, beat.topic_names) = (-1, None);
@@ -157,7 +157,7 @@ impl World {
                     epochs: None,
                 };
                 beat.owned = Some(Vec::from_iter((member.epoch > 0).then_some(row)));
-                ConsumerAsk::Beat(place)
+                ConsumerRequest::Beat(place)
             }
         };
         self.ask_modern(Asked::Consumer(ask), ModernRequest::ConsumerGroupHeartbeat(beat));
@@ -170,30 +170,30 @@ impl World {
         self.ask_coordinator_of(&group, asked, RequestKind::Modern(Arc::new(request), None), 1);
     }
 
-    fn ask_classic(&mut self, ask: ConsumerAsk, kind: RequestKind) {
+    fn ask_classic(&mut self, ask: ConsumerRequest, kind: RequestKind) {
         self.ask_coordinator_of(GROUP, Asked::Consumer(ask), kind, migrants::VERSION);
     }
 
     pub(super) fn ask_coordinator_of(&mut self, group: &str, asked: Asked, kind: RequestKind, version: i16) {
-        match self.some_snapshot().and_then(|snapshot| self.coordinator(group, &snapshot)) {
+        match self.random_snapshot().and_then(|snapshot| self.coordinator(group, &snapshot)) {
             Some(to) => {
                 self.ask(to, vec![to.group], 13, asked, ASK_MS, group_request(to.group, kind, version))
             }
-            None => self.not_decided(asked),
+            None => self.outcome_unknown(asked),
         }
     }
 
-    pub(super) fn consumer_not_decided(&mut self, ask: ConsumerAsk) {
-        if let ConsumerAsk::Beat(place) = ask {
+    pub(super) fn consumer_not_decided(&mut self, ask: ConsumerRequest) {
+        if let ConsumerRequest::Beat(place) = ask {
             let member = &mut self.consumers.all[place];
             (member.is_asking, member.is_known) = (false, false);
         }
     }
 
     /// Checks a response. `is_stale` is true if another coordinator had already taken over.
-    pub(super) fn consumer_told(
+    pub(super) fn check_consumer_response(
         &mut self,
-        ask: ConsumerAsk,
+        ask: ConsumerRequest,
         asked_us: u64,
         reply: Reply,
         is_stale: bool,
@@ -201,24 +201,27 @@ impl World {
         let Reply::Group(response) = reply else { return Err(format!("{reply:?}")) };
         let response = match (ask, *response) {
             (_, GroupResponse::Modern(response)) => response,
-            (ConsumerAsk::Beat(place), response) => return self.classic_heard(place, asked_us, response),
-            (ConsumerAsk::Leave, GroupResponse::LeaveGroup(_)) => return Ok(()),
+            (ConsumerRequest::Beat(place), response) => return self.classic_heard(place, asked_us, response),
+            (ConsumerRequest::Leave, GroupResponse::LeaveGroup(_)) => return Ok(()),
             (_, response) => return Err(format!("{response:?}")),
         };
         match (ask, super::streams::response(response)) {
-            (ConsumerAsk::Beat(place), ModernResponse::ConsumerGroupHeartbeat(answer)) => {
+            (ConsumerRequest::Beat(place), ModernResponse::ConsumerGroupHeartbeat(answer)) => {
                 self.heard(place, asked_us, answer, is_stale)
             }
-            (ConsumerAsk::Lie, ModernResponse::ConsumerGroupHeartbeat(answer)) if answer.fault.is_none() => {
+            (ConsumerRequest::Lie, ModernResponse::ConsumerGroupHeartbeat(answer))
+                if answer.fault.is_none() =>
+            {
                 Err("a heartbeat with a wrong member epoch was accepted".into())
             }
-            (ConsumerAsk::Describe(told), ModernResponse::ConsumerGroupDescribe(all)) => match &all.groups[0]
-            {
-                group if !is_stale && [0, 69].contains(&group.fault.code) && group.group_epoch < told => {
-                    Err(format!("the coordinator has lost epoch {told}: {group:?}"))
+            (ConsumerRequest::Describe(told), ModernResponse::ConsumerGroupDescribe(all)) => {
+                match &all.groups[0] {
+                    group if !is_stale && [0, 69].contains(&group.fault.code) && group.group_epoch < told => {
+                        Err(format!("the coordinator has lost epoch {told}: {group:?}"))
+                    }
+                    _ => Ok(()),
                 }
-                _ => Ok(()),
-            },
+            }
             _ => Ok(()),
         }
     }
@@ -234,7 +237,7 @@ impl World {
         &mut self,
         place: usize,
         asked_us: u64,
-        answer: HeartbeatAnswer,
+        answer: GroupHeartbeatResponse,
         is_stale: bool,
     ) -> Result<(), String> {
         let now_us = self.now_us();
@@ -302,7 +305,7 @@ impl World {
     }
 
     /// Returns whether every partition has an owner. Called after the faults have ended.
-    pub(super) fn consumers_rest(&mut self) -> Result<bool, String> {
+    pub(super) fn consumers_are_stable(&mut self) -> Result<bool, String> {
         let now_us = self.now_us();
         let Consumers { all, has_rested, troubled_us, .. } = &mut self.consumers;
         let shares = all.each_ref().map(|one| if now_us < one.lease_ends_us { one.given.len() } else { 0 });

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use chronik_core::config::server::security::AuthorizationConfig;
-use chronik_core::metadata::recency::Recency;
+use chronik_core::metadata::recency::Freshness;
 use chronik_core::metadata::security::SecurityState;
 use chronik_core::security::access::Access;
 use chronik_core::security::identity::Identity;
@@ -57,16 +57,16 @@ struct Session {
 }
 
 /// The security state and client sessions of one process.
-pub struct Door {
+pub struct NodeAuth {
     security: NodeSecurity,
     gate: Arc<Gate>,
     sessions: BTreeMap<&'static str, Session>,
 }
 
-impl Door {
+impl NodeAuth {
     /// Creates the state of a process that has just started.
     #[must_use]
-    pub fn new(recency: Arc<Recency>) -> Self {
+    pub fn new(recency: Arc<Freshness>) -> Self {
         let rules = AuthorizerRules {
             super_users: vec![format!("User:{SUPER_USER}")],
             allow_everyone_if_no_acl_found: false,
@@ -97,7 +97,7 @@ impl Door {
     ) -> Verdict {
         if user == SUPER_USER {
             let identity = Identity::of_certificate(Principal::user(user), None);
-            return self.judge_known(&identity, 0, operation, topic, state, now);
+            return self.authorize_identity(&identity, 0, operation, topic, state, now);
         }
         let wall_ms = now.wall_ms.unsigned_abs();
         let Some(session) = self.sessions.get_mut(user) else {
@@ -123,10 +123,10 @@ impl Door {
             other => panic!("unexpected admission of an authenticated client's request: {other:?}"),
         }
         let identity = session.client.identity().cloned().expect("the client has authenticated");
-        self.judge_known(&identity, password, operation, topic, state, now)
+        self.authorize_identity(&identity, password, operation, topic, state, now)
     }
 
-    fn judge_known(
+    fn authorize_identity(
         &self,
         identity: &Identity,
         password: u32,

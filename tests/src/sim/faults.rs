@@ -5,16 +5,16 @@
 
 use std::path::PathBuf;
 
-use chronik_core::metadata::recency::RIGHTS_HOLD_MS;
+use chronik_core::metadata::recency::STALENESS_MAX_MS;
 use chronik_wal::disk::SimDisk;
 use chronik_wal::disk::sim::{SimFaults, Survival};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 
 use super::disk::forget_producers;
-use super::node::{NOTING, OUTDATED};
+use super::node::{CLUSTER_ID_STORE_FAILED, OUTDATED};
 use super::setup::{Planted, RunPlan};
-use super::world::{Happening, Phase, World};
+use super::world::{Phase, World, WorldEvent};
 
 /// Maximum wall clock skew, in milliseconds. With more skew, a node would reject a producer's timestamps as
 /// too far in the future.
@@ -31,15 +31,15 @@ const NOTICED_US: u64 = 2_000_000;
 
 /// The currently active faults.
 #[derive(Debug)]
-pub struct Weather {
+pub struct ActiveFaults {
     crashes_left: u32,
-    nodes: Vec<NodeWeather>,
+    nodes: Vec<NodeFaults>,
     /// Number of disks that may still be lost, one at a time.
     losses_left: u32,
     /// Time of the last disk loss.
     lost_us: Option<u64>,
     /// Time at which a client last requested fewer replicas.
-    thinned_us: Option<u64>,
+    replicas_reduced_us: Option<u64>,
     /// Counter of network partitions, so that the end of an older partition does not heal a newer one.
     cut: u64,
     /// Crash points of a scripted run: the disk operation at which the node crashes, and optionally the one
@@ -53,25 +53,31 @@ const STOP_US_MAX: u64 = 1_500_000;
 
 /// The active faults of one node.
 #[derive(Debug)]
-struct NodeWeather {
+struct NodeFaults {
     /// The injected fault that may crash the node, if any.
-    doom: Option<&'static str>,
+    crash_cause: Option<&'static str>,
     /// Whether a disk fault is active. It lasts until the next fault change.
     disk_fault: bool,
     shards: u16,
     /// Start time of the clean shutdown in progress.
     stopping_us: Option<u64>,
     /// Whether a bit on the node's disk has been flipped.
-    rotten: bool,
+    has_bit_flip: bool,
 }
 
-impl Weather {
+impl ActiveFaults {
     /// Creates the initial state, with no active faults.
     pub fn new(plan: &RunPlan, rng: &mut SmallRng) -> Self {
         let scripted = plan.crash_at_steps;
         let node = |_| {
             let shards = if scripted.is_some() { 2 } else { rng.random_range(1..=3) };
-            NodeWeather { doom: None, disk_fault: false, shards, stopping_us: None, rotten: false }
+            NodeFaults {
+                crash_cause: None,
+                disk_fault: false,
+                shards,
+                stopping_us: None,
+                has_bit_flip: false,
+            }
         };
         let nodes = (0..plan.nodes).map(node).collect();
         Self {
@@ -79,7 +85,7 @@ impl Weather {
             nodes,
             losses_left: LOSSES_MAX,
             lost_us: None,
-            thinned_us: None,
+            replicas_reduced_us: None,
             cut: 0,
             scripted,
         }
@@ -94,44 +100,46 @@ impl Weather {
 
 impl World {
     pub(super) fn prepare_first_start(&mut self) {
-        if let Some((first, _)) = self.weather.scripted {
+        if let Some((first, _)) = self.active_faults.scripted {
             self.nodes[0].disk.crash_after(first);
-            self.weather.nodes[0].doom = Some("scripted crash");
+            self.active_faults.nodes[0].crash_cause = Some("scripted crash");
         }
     }
 
     /// Starts and ends faults at random while the clients work.
-    pub(super) fn weather_step(&mut self) -> Result<(), String> {
+    pub(super) fn fault_step(&mut self) -> Result<(), String> {
         // Aim for about twenty fault changes per run, regardless of client speed. In a cluster, leave time
         // for elections.
         let next_us = match self.plan.nodes {
             1 => self.clients.pace_us * self.rng.random_range(2..40),
             _ => self.rng.random_range(20_000..1_200_000),
         };
-        self.queue.after(next_us, Happening::Weather);
+        self.queue.after(next_us, WorldEvent::ActiveFaults);
         let node = self.rng.random_range(0..self.plan.nodes);
-        let weather = &mut self.weather.nodes[node];
-        if weather.disk_fault {
-            weather.disk_fault = false;
-            self.clear_up(node);
+        let active_faults = &mut self.active_faults.nodes[node];
+        if active_faults.disk_fault {
+            active_faults.disk_fault = false;
+            self.clear_disk_faults(node);
             return Ok(());
         }
-        let busy = !self.nodes[node].is_up() || weather.doom.is_some() || weather.stopping_us.is_some();
-        if self.phase != Phase::Work || busy || self.weather.scripted.is_some() {
+        let busy = !self.nodes[node].is_up()
+            || active_faults.crash_cause.is_some()
+            || active_faults.stopping_us.is_some();
+        if self.phase != Phase::Work || busy || self.active_faults.scripted.is_some() {
             return Ok(());
         }
         match self.rng.random_range(0..if self.plan.nodes == 1 { 10 } else { 20 }) {
-            0..6 if self.weather.crashes_left > 0 => {
-                self.weather.crashes_left -= 1;
-                self.storm(node)
+            0..6 if self.active_faults.crashes_left > 0 => {
+                self.active_faults.crashes_left -= 1;
+                self.inject_crash(node)
             }
             6..8 if self.plan.disk_faults => {
-                self.weather.nodes[node].disk_fault = true;
+                self.active_faults.nodes[node].disk_fault = true;
                 self.bad_disk(node);
                 Ok(())
             }
             10..13 if self.plan.cuts => {
-                self.stand_still(node);
+                self.inject_pause(node);
                 Ok(())
             }
             13..18 if self.plan.cuts => {
@@ -154,7 +162,7 @@ impl World {
 
     /// Pauses a process. The pause may be shorter or longer than an election and than the peer connection
     /// timeout.
-    fn stand_still(&mut self, node: usize) {
+    fn inject_pause(&mut self, node: usize) {
         if self.nodes[node].paused {
             return;
         }
@@ -163,9 +171,9 @@ impl World {
         let for_us = [100_000, 700_000, 3_000_000][self.rng.random_range(0..3)];
         let mut for_us = self.rng.random_range(10_000..for_us);
         if self.plan.rights && self.rng.random_bool(0.2) {
-            for_us += RIGHTS_HOLD_MS * 1_000;
+            for_us += STALENESS_MAX_MS * 1_000;
         }
-        self.queue.after(for_us, Happening::Resume(node));
+        self.queue.after(for_us, WorldEvent::Resume(node));
     }
 
     /// Cuts some of the network paths between a node and the others for a while.
@@ -195,21 +203,21 @@ impl World {
                 }
             }
         }
-        self.weather.cut += 1;
+        self.active_faults.cut += 1;
         let for_us = [300_000, 1_000_000, 4_000_000][self.rng.random_range(0..3)];
         // Compaction must cope with a replica that lags for longer than tombstones are retained.
         let times = if self.plan.compacts { 4 } else { 1 };
         let mut for_us = self.rng.random_range(10_000..for_us) * times;
         if self.plan.rights && self.rng.random_bool(0.3) {
             // Longer than a node may authorize clients with stale ACLs.
-            for_us += RIGHTS_HOLD_MS * 1_500;
+            for_us += STALENESS_MAX_MS * 1_500;
         }
-        self.queue.after(for_us, Happening::Heal(self.weather.cut));
+        self.queue.after(for_us, WorldEvent::Heal(self.active_faults.cut));
     }
 
     /// Heals all network partitions, if `cut` is the latest one.
     pub(super) fn heal_cut(&mut self, cut: u64) {
-        if cut == self.weather.cut {
+        if cut == self.active_faults.cut {
             self.heal();
         }
     }
@@ -233,38 +241,38 @@ impl World {
         }
     }
 
-    fn clear_up(&mut self, node: usize) {
+    fn clear_disk_faults(&mut self, node: usize) {
         self.nodes[node].delay_us_max = 400;
         self.nodes[node].disk.set_faults(SimFaults::default());
     }
 
     /// Terminates the process: immediately, at an upcoming write, or through a disk error.
-    fn storm(&mut self, node: usize) -> Result<(), String> {
+    fn inject_crash(&mut self, node: usize) -> Result<(), String> {
         let kinds = if self.plan.disk_faults { 8 } else { 6 };
         match self.rng.random_range(0..kinds) {
             0 => {
-                self.weather.nodes[node].doom = Some("killed");
+                self.active_faults.nodes[node].crash_cause = Some("killed");
                 self.node_died(node, "killed")
             }
             1 => {
                 self.count("clean stop");
-                self.weather.nodes[node].stopping_us = Some(self.now_us());
+                self.active_faults.nodes[node].stopping_us = Some(self.now_us());
                 self.nodes[node].stop(&mut self.rng);
                 Ok(())
             }
             2..6 => {
-                self.weather.nodes[node].doom = Some("crash at a write");
+                self.active_faults.nodes[node].crash_cause = Some("crash at a write");
                 let steps = self.rng.random_range(1..40);
                 self.nodes[node].disk.crash_after(steps);
                 Ok(())
             }
             6 => {
-                self.weather.nodes[node].doom = Some("write error");
+                self.active_faults.nodes[node].crash_cause = Some("write error");
                 self.nodes[node].disk.set_faults(SimFaults { write_error: 0.1, ..SimFaults::default() });
                 Ok(())
             }
             _ => {
-                self.weather.nodes[node].doom = Some("sync error");
+                self.active_faults.nodes[node].crash_cause = Some("sync error");
                 self.nodes[node].disk.set_faults(SimFaults { sync_error: 0.1, ..SimFaults::default() });
                 Ok(())
             }
@@ -275,9 +283,10 @@ impl World {
     /// is a process kill or a power cut.
     pub(super) fn strike(&mut self, nodes: &[usize]) -> Result<(), String> {
         for &node in nodes {
-            let weather = &self.weather.nodes[node];
-            let is_busy =
-                !self.nodes[node].is_up() || weather.doom.is_some() || weather.stopping_us.is_some();
+            let active_faults = &self.active_faults.nodes[node];
+            let is_busy = !self.nodes[node].is_up()
+                || active_faults.crash_cause.is_some()
+                || active_faults.stopping_us.is_some();
             if self.phase == Phase::Work && !is_busy && self.rng.random_bool(0.75) {
                 self.count("killed");
                 self.down(node)?;
@@ -290,24 +299,26 @@ impl World {
     pub(super) fn node_died(&mut self, node: usize, why: &str) -> Result<(), String> {
         // A node exits if it cannot store the cluster ID in its data directory. It is restarted once there is
         // free space.
-        let is_full = why.starts_with(NOTING) && self.weather.nodes[node].disk_fault;
+        let is_full = why.starts_with(CLUSTER_ID_STORE_FAILED) && self.active_faults.nodes[node].disk_fault;
         if is_full {
-            self.weather.nodes[node].disk_fault = false;
-            self.clear_up(node);
+            self.active_faults.nodes[node].disk_fault = false;
+            self.clear_disk_faults(node);
         }
         let full = is_full.then_some("ended by a full disk");
         let outdated = (why.starts_with(OUTDATED) && self.was_restored(node)).then_some("found outdated");
-        let Some(doom) = self.weather.nodes[node].doom.take().or(full).or(outdated) else {
+        let Some(crash_cause) = self.active_faults.nodes[node].crash_cause.take().or(full).or(outdated)
+        else {
             return Err(format!("node {node} exited without an injected fault: {why}"));
         };
-        self.count(doom);
+        self.count(crash_cause);
         self.trace(self.nodes[node].disk.steps());
         self.down(node)
     }
 
     /// Handles the completion of a clean shutdown.
     pub(super) fn node_stopped(&mut self, node: usize) -> Result<(), String> {
-        let took_us = self.weather.nodes[node].stopping_us.map_or(0, |began_us| self.now_us() - began_us);
+        let took_us =
+            self.active_faults.nodes[node].stopping_us.map_or(0, |began_us| self.now_us() - began_us);
         if self.plan.nodes == 1 && took_us > STOP_US_MAX {
             return Err(format!("a clean stop took {} ms", took_us / 1_000));
         }
@@ -338,7 +349,7 @@ impl World {
         }
         let (path, position) = written.swap_remove(self.rng.random_range(0..written.len()));
         self.nodes[node].disk.flip_bit(&path, position, self.rng.random_range(0..8));
-        self.weather.nodes[node].rotten = true;
+        self.active_faults.nodes[node].has_bit_flip = true;
         self.disk_lost();
         self.count("bit rot");
     }
@@ -351,18 +362,18 @@ impl World {
             self.forget_process(node, true);
         }
         for node in 0..self.plan.nodes {
-            self.queue.after(1_000, Happening::Start(node));
+            self.queue.after(1_000, WorldEvent::Start(node));
         }
     }
 
     fn down(&mut self, node: usize) -> Result<(), String> {
         self.check_segments(node)?;
-        self.weather.nodes[node].stopping_us = None;
+        self.active_faults.nodes[node].stopping_us = None;
         let machine_off = self.fall(node);
         self.forget_process(node, machine_off);
         let longest_us = if self.plan.nodes == 1 { 50_000 } else { 2_000_000 };
         let delay_us = self.rng.random_range(1_000..longest_us);
-        self.queue.after(delay_us, Happening::Start(node));
+        self.queue.after(delay_us, WorldEvent::Start(node));
         Ok(())
     }
 
@@ -394,8 +405,8 @@ impl World {
                 self.replace_disk(node, Survival::Random);
             }
         }
-        self.clear_up(node);
-        self.weather.nodes[node].disk_fault = false;
+        self.clear_disk_faults(node);
+        self.active_faults.nodes[node].disk_fault = false;
         kind != 0
     }
 
@@ -412,7 +423,7 @@ impl World {
 
     fn replace_by_an_empty_one(&mut self, node: usize) {
         self.count("disk wiped");
-        self.weather.nodes[node].rotten = false;
+        self.active_faults.nodes[node].has_bit_flip = false;
         self.report.disk_steps += self.nodes[node].disk.steps();
         self.nodes[node].disk = SimDisk::new(self.rng.next_u64());
         self.nodes[node].disks += 1;
@@ -427,30 +438,30 @@ impl World {
     fn may_lose_a_disk(&self) -> bool {
         let formed = !self.model.topics.is_empty();
         formed
-            && !self.is_thinning()
-            && self.weather.losses_left > 0
-            && !self.is_any_thin()
-            && self.not_whole().is_none()
+            && !self.is_reducing_replicas()
+            && self.active_faults.losses_left > 0
+            && !self.has_reduced_replicas()
+            && self.incomplete_membership().is_none()
     }
 
     /// Whether a request for fewer replicas can still take effect.
-    fn is_thinning(&self) -> bool {
-        self.weather.thinned_us.is_some_and(|at_us| self.now_us() < at_us + ASKED_US_MAX)
+    fn is_reducing_replicas(&self) -> bool {
+        self.active_faults.replicas_reduced_us.is_some_and(|at_us| self.now_us() < at_us + ASKED_US_MAX)
     }
 
     fn disk_lost(&mut self) {
-        self.weather.losses_left -= 1;
-        self.weather.lost_us = Some(self.now_us());
+        self.active_faults.losses_left -= 1;
+        self.active_faults.lost_us = Some(self.now_us());
     }
 
     /// Whether a client may request fewer replicas for a partition. This is not allowed right after a disk
     /// loss, because the leader may not have detected the loss yet and would still count on that replica.
-    pub(super) fn may_thin(&mut self) -> bool {
+    pub(super) fn may_reduce_replicas(&mut self) -> bool {
         let now_us = self.now_us();
-        if self.weather.lost_us.is_some_and(|at_us| now_us < at_us + NOTICED_US) {
+        if self.active_faults.lost_us.is_some_and(|at_us| now_us < at_us + NOTICED_US) {
             return false;
         }
-        self.weather.thinned_us = Some(now_us);
+        self.active_faults.replicas_reduced_us = Some(now_us);
         true
     }
 
@@ -463,14 +474,15 @@ impl World {
     /// request for fewer replicas.
     pub(super) fn may_grow(&mut self) -> bool {
         let now_us = self.now_us();
-        if !self.is_thinning() && !self.is_any_thin() {
+        if !self.is_reducing_replicas() && !self.has_reduced_replicas() {
             return true;
         }
-        let rotten = |node: usize| self.weather.nodes[node].rotten && !self.nodes[node].is_up();
-        if self.is_any_disk_unknown() || (0..self.plan.nodes).any(rotten) {
+        let has_bit_flip =
+            |node: usize| self.active_faults.nodes[node].has_bit_flip && !self.nodes[node].is_up();
+        if self.is_any_disk_unknown() || (0..self.plan.nodes).any(has_bit_flip) {
             return false;
         }
-        self.weather.thinned_us = Some(now_us);
+        self.active_faults.replicas_reduced_us = Some(now_us);
         true
     }
 
@@ -485,11 +497,11 @@ impl World {
     /// Starts the node, possibly with a different shard count, and possibly with a crash during startup.
     pub(super) fn start_node(&mut self, node: usize) -> Result<(), String> {
         if self.plan.reshard && self.phase == Phase::Work && self.rng.random_bool(0.25) {
-            self.weather.nodes[node].shards = self.rng.random_range(1..=4);
+            self.active_faults.nodes[node].shards = self.rng.random_range(1..=4);
             self.count("another shard count");
         }
         self.arm_start(node);
-        let shards = self.weather.nodes[node].shards;
+        let shards = self.active_faults.nodes[node].shards;
         let is_outdated = self.was_restored(node)
             && self.report.counts.contains_key("found outdated")
             && !self.report.counts.contains_key("disk wiped");
@@ -505,15 +517,18 @@ impl World {
                 self.links_start(node);
                 self.node_started(node)
             }
-            Err(why) if self.weather.nodes[node].doom.is_some() && self.nodes[node].disk.has_crashed() => {
+            Err(why)
+                if self.active_faults.nodes[node].crash_cause.is_some()
+                    && self.nodes[node].disk.has_crashed() =>
+            {
                 self.count("died while starting");
                 self.node_died(node, &why)
             }
-            Err(_) if self.weather.nodes[node].rotten || is_outdated => {
+            Err(_) if self.active_faults.nodes[node].has_bit_flip || is_outdated => {
                 // The node cannot start because its metadata or its own state is unusable. Replace the disk,
                 // as an operator would.
                 self.replace_by_an_empty_one(node);
-                self.queue.after(100_000, Happening::Start(node));
+                self.queue.after(100_000, WorldEvent::Start(node));
                 Ok(())
             }
             Err(why) => Err(format!("node {node} does not start: {why}")),
@@ -521,20 +536,20 @@ impl World {
     }
 
     fn arm_start(&mut self, node: usize) {
-        if let Some((_, second)) = self.weather.scripted {
+        if let Some((_, second)) = self.active_faults.scripted {
             if self.nodes[node].starts == 1
                 && let Some(second) = second
             {
                 self.nodes[node].disk.crash_after(second);
-                self.weather.nodes[node].doom = Some("scripted crash");
+                self.active_faults.nodes[node].crash_cause = Some("scripted crash");
             }
             return;
         }
         let may_die =
-            self.phase == Phase::Work && self.weather.crashes_left > 0 && self.nodes[node].starts > 0;
-        if may_die && self.weather.nodes[node].doom.is_none() && self.rng.random_bool(0.3) {
-            self.weather.crashes_left -= 1;
-            self.weather.nodes[node].doom = Some("crash in or after a start");
+            self.phase == Phase::Work && self.active_faults.crashes_left > 0 && self.nodes[node].starts > 0;
+        if may_die && self.active_faults.nodes[node].crash_cause.is_none() && self.rng.random_bool(0.3) {
+            self.active_faults.crashes_left -= 1;
+            self.active_faults.nodes[node].crash_cause = Some("crash in or after a start");
             let steps = self.rng.random_range(1..30);
             self.nodes[node].disk.crash_after(steps);
         }
@@ -542,13 +557,13 @@ impl World {
 
     /// Ends all faults for the rest of the run.
     pub(super) fn faults_end(&mut self) {
-        self.weather.crashes_left = 0;
+        self.active_faults.crashes_left = 0;
         self.network.delay_us_max = 400;
         for node in 0..self.plan.nodes {
-            self.weather.nodes[node].doom = None;
-            self.weather.nodes[node].disk_fault = false;
+            self.active_faults.nodes[node].crash_cause = None;
+            self.active_faults.nodes[node].disk_fault = false;
             self.nodes[node].disk.revive();
-            self.clear_up(node);
+            self.clear_disk_faults(node);
             self.resume(node);
         }
         self.heal();

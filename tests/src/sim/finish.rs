@@ -128,7 +128,7 @@ impl World {
             if self.unsettled().is_some() {
                 self.consumers.troubled_us = self.now_us();
             }
-            waiting |= !(self.consumers_rest()? && self.sharers_are_done());
+            waiting |= !(self.consumers_are_stable()? && self.sharers_are_done());
         }
         for (place, target) in self.places() {
             for number in 0..self.clients.producers.len() {
@@ -173,7 +173,7 @@ impl World {
             let topics = snapshot.topics.values();
             let mut partitions =
                 topics.flat_map(|topic| topic.partitions.iter().map(move |view| (topic, view)));
-            let wrong = partitions.find(|(_, view)| !self.is_led_as_told(view));
+            let wrong = partitions.find(|(_, view)| !self.has_reported_leader(view));
             if let Some((topic, view)) = wrong {
                 let leads = self.watch.leader(view.group);
                 return Some(format!(
@@ -189,7 +189,7 @@ impl World {
                 return Some(format!("{why}: {}", self.replicas_of(group)));
             }
         }
-        self.not_whole()
+        self.incomplete_membership()
     }
 
     /// Describes every replica of a Raft group, for the message of a failed run.
@@ -217,7 +217,7 @@ impl World {
         text
     }
 
-    fn is_led_as_told(&self, view: &PartitionView) -> bool {
+    fn has_reported_leader(&self, view: &PartitionView) -> bool {
         let (Some(told), Some(leads)) = (view.leader, self.watch.leader(view.group)) else { return false };
         let same = node_number(told.node) == leads.node && told.epoch == leads.term.leader_epoch();
         let serves = self.nodes[leads.node].hosts.iter().any(|host| {
@@ -319,7 +319,7 @@ impl World {
     }
 
     fn read_offset(&mut self, group: String, place: Place) -> Result<(), String> {
-        let Some(snapshot) = self.some_snapshot() else { return Ok(()) };
+        let Some(snapshot) = self.random_snapshot() else { return Ok(()) };
         match self.coordinator(&group, &snapshot) {
             Some(target) => self.read_committed(group, place, target),
             None => self.read_offset_again(&group, place),

@@ -21,7 +21,7 @@ use super::world::World;
 impl World {
     /// Fetches from a nearby replica, which may be a follower.
     pub(super) fn fetch_nearby(&mut self) {
-        let Some((place, leader)) = self.some_place() else { return };
+        let Some((place, leader)) = self.random_partition() else { return };
         let node = self.rng.random_range(0..self.plan.nodes);
         let Some(target) = self.target(node, leader.group) else { return };
         let floor = self.model.floor(place);
@@ -94,8 +94,8 @@ impl World {
     /// Queries the end offset of a leader epoch. A client whose current leader epoch is too old or too new
     /// gets an error.
     pub(super) fn ask_epoch_end(&mut self) {
-        let Some(snapshot) = self.some_snapshot() else { return };
-        let Some((place, target)) = self.some_place() else { return };
+        let Some(snapshot) = self.random_snapshot() else { return };
+        let Some((place, target)) = self.random_partition() else { return };
         let topic = snapshot.topics.values().find(|topic| topic.id == place.0);
         let view = topic.and_then(|topic| topic.partition(place.1));
         let Some(leader) = view.and_then(|view| view.leader) else { return };
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Checks the response to a query for the end offset of a leader epoch.
-    pub(super) fn epoch_told(
+    pub(super) fn check_epoch_end(
         &mut self,
         place: Place,
         query: EpochQuery,

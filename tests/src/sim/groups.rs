@@ -44,7 +44,7 @@ pub struct Member {
 
 /// A request from the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberAsk {
+pub enum MemberRequest {
     /// JoinGroup.
     Join,
     /// SyncGroup.
@@ -72,14 +72,14 @@ impl World {
             return;
         }
         let group = self.clients.member.group();
-        let Some(snapshot) = self.some_snapshot() else { return };
+        let Some(snapshot) = self.random_snapshot() else { return };
         let Some(target) = self.coordinator(&group, &snapshot) else { return };
         let member = &self.clients.member;
         match (member.generation, member.settled) {
-            (None, _) => self.ask_as_member(target, MemberAsk::Join, join(member), 9),
+            (None, _) => self.ask_as_member(target, MemberRequest::Join, join(member), 9),
             (Some(generation), false) => {
                 let request = sync(member, generation);
-                self.ask_as_member(target, MemberAsk::Sync, request, 5);
+                self.ask_as_member(target, MemberRequest::Sync, request, 5);
             }
             (Some(generation), true) => {
                 if self.rng.random_bool(0.5) {
@@ -89,12 +89,12 @@ impl World {
                     .with_group_id(StrBytes::from_string(group).into())
                     .with_generation_id(generation)
                     .with_member_id(self.clients.member.id.clone().unwrap_or_default());
-                self.ask_as_member(target, MemberAsk::Heartbeat, RequestKind::Heartbeat(request), 4);
+                self.ask_as_member(target, MemberRequest::Heartbeat, RequestKind::Heartbeat(request), 4);
             }
         }
     }
 
-    fn ask_as_member(&mut self, target: Target, ask: MemberAsk, kind: RequestKind, version: i16) {
+    fn ask_as_member(&mut self, target: Target, ask: MemberRequest, kind: RequestKind, version: i16) {
         self.count("member asks");
         self.clients.member.asking = true;
         let request = group_request(target.group, kind, version);
@@ -102,15 +102,19 @@ impl World {
     }
 
     /// Handles a request of the member whose outcome is unknown.
-    pub(super) fn member_not_decided(&mut self, ask: MemberAsk) {
+    pub(super) fn member_not_decided(&mut self, ask: MemberRequest) {
         self.clients.member.asking = false;
-        if ask == MemberAsk::Join {
+        if ask == MemberRequest::Join {
             self.clients.member = Member { groups: self.clients.member.groups + 1, ..Member::default() };
         }
     }
 
     /// Checks a response to the member.
-    pub(super) fn member_told(&mut self, ask: MemberAsk, response: &GroupResponse) -> Result<(), String> {
+    pub(super) fn check_member_response(
+        &mut self,
+        ask: MemberRequest,
+        response: &GroupResponse,
+    ) -> Result<(), String> {
         self.clients.member.asking = false;
         let code = match response {
             GroupResponse::JoinGroup(response) => response.error_code,
@@ -120,24 +124,24 @@ impl World {
         };
         match (ask, code, response) {
             // MEMBER_ID_REQUIRED.
-            (MemberAsk::Join, 79, GroupResponse::JoinGroup(response)) => {
+            (MemberRequest::Join, 79, GroupResponse::JoinGroup(response)) => {
                 self.clients.member.id = Some(response.member_id.clone());
             }
-            (MemberAsk::Join, 0, GroupResponse::JoinGroup(response)) => {
+            (MemberRequest::Join, 0, GroupResponse::JoinGroup(response)) => {
                 self.count("member joined");
                 self.clients.member.id = Some(response.member_id.clone());
                 self.clients.member.generation = Some(response.generation_id);
             }
-            (MemberAsk::Sync, 0, _) => {
+            (MemberRequest::Sync, 0, _) => {
                 self.count("member settled");
                 self.clients.member.settled = true;
             }
-            (MemberAsk::Heartbeat, 0, _) => self.count("member heard"),
+            (MemberRequest::Heartbeat, 0, _) => self.count("member heard"),
             // A member that has not received its assignment exists only in memory, and may be lost with its
             // coordinator.
-            (MemberAsk::Join | MemberAsk::Sync, _, _) if !ASK_AGAIN[..4].contains(&code) => {
+            (MemberRequest::Join | MemberRequest::Sync, _, _) if !ASK_AGAIN[..4].contains(&code) => {
                 self.count("member starts over");
-                self.member_not_decided(MemberAsk::Join);
+                self.member_not_decided(MemberRequest::Join);
             }
             _ if ASK_AGAIN.contains(&code) => self.count("member to ask again"),
             (ask, code, _) => {

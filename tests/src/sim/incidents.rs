@@ -12,7 +12,7 @@ use chronik_wal::types::RaftGroupId;
 use rand::Rng;
 
 use super::records::Place;
-use super::world::{Happening, World};
+use super::world::{World, WorldEvent};
 
 /// The disk reserve of a node in a run whose disks fill up.
 pub(super) const RESERVE_BYTES: u64 = 1 << 20;
@@ -82,7 +82,7 @@ impl World {
         self.forget_process(node, true);
         self.nodes[node].disk = backup;
         self.watch.disk_restored(node);
-        self.queue.after(RESTORE_US, Happening::Start(node));
+        self.queue.after(RESTORE_US, WorldEvent::Start(node));
     }
 
     /// Whether this node has been restored from a copy of its disk.

@@ -12,7 +12,7 @@ use super::world::World;
 impl World {
     /// Returns a description of an unfinished membership change or an unfinished recovery from a disk loss,
     /// if there is one. Another disk may be lost only if this returns `None`.
-    pub(super) fn not_whole(&self) -> Option<String> {
+    pub(super) fn incomplete_membership(&self) -> Option<String> {
         let Some(snapshot) = self.newest_snapshot() else { return Some("no metadata".into()) };
         if let Some((node, registered)) = self.on_another_disk(&snapshot) {
             return Some(format!("node {node} is registered with another directory ID, {registered:?}"));
@@ -33,7 +33,7 @@ impl World {
     }
 
     /// Whether any partition has so few replicas that a lost disk would leave it without a quorum.
-    pub(super) fn is_any_thin(&self) -> bool {
+    pub(super) fn has_reduced_replicas(&self) -> bool {
         let Some(snapshot) = self.newest_snapshot() else { return true };
         let mut views = snapshot.topics.values().flat_map(|topic| &topic.partitions);
         views.any(|view| view.replicas.len() < self.plan.replicas())

@@ -24,7 +24,7 @@ use rand::Rng;
 
 use super::asks::{fetch_item, group_request};
 use super::clients::Asked;
-use super::movers::{Fate, PARTITIONS, TOPIC, id, origin};
+use super::movers::{PARTITIONS, TOPIC, TxnOutcome, id, origin};
 use super::world::World;
 use crate::topics::text;
 
@@ -59,7 +59,7 @@ pub(super) struct Readers {
 
 impl World {
     /// Sends the next fetch of a random reader.
-    pub(super) fn read_moved(&mut self) {
+    pub(super) fn read_committed_records(&mut self) {
         if self.readers.all.is_empty() {
             self.readers.all = (0..PARTITIONS).map(|_| Reader::default()).collect();
         }
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Checks a reader's fetch response. `stable` is the last stable offset known when the request was sent.
-    pub(super) fn moved_told(
+    pub(super) fn check_committed_fetch(
         &mut self,
         partition: i32,
         stable: i64,
@@ -132,7 +132,7 @@ impl World {
         for moved @ (mover, number, sent_to) in found {
             let known = self.movers.all.get(mover).and_then(|mover| mover.transactions.get(&number));
             let Some((partitions, fate)) = known else { return Err(format!("{moved:?} was never sent")) };
-            if *fate == Fate::Aborted || sent_to != partition || !partitions.contains(&partition) {
+            if *fate == TxnOutcome::Aborted || sent_to != partition || !partitions.contains(&partition) {
                 return Err(format!(
                     "{TOPIC}-{partition}: {moved:?} was visible to a consumer, and its transaction is \
                      {fate:?}"
@@ -187,7 +187,7 @@ impl World {
     }
 
     fn ask_moved_offset(&mut self, mover: usize) {
-        let Some(snapshot) = self.some_snapshot().filter(|_| !self.readers.is_asking) else { return };
+        let Some(snapshot) = self.random_snapshot().filter(|_| !self.readers.is_asking) else { return };
         let Some(target) = self.coordinator(&id(mover), &snapshot) else { return };
         self.readers.is_asking = true;
         let topic =
@@ -226,7 +226,7 @@ impl World {
                     .filter(|partition| found.contains(&(mover, *number, **partition)))
                     .count();
                 let is_whole = there == partitions.len();
-                if !is_whole && (there > 0 || *fate == Fate::Committed) {
+                if !is_whole && (there > 0 || *fate == TxnOutcome::Committed) {
                     return Err(format!(
                         "{}: only {there} of the {} records of transaction {number} are visible, and its \
                          outcome is {fate:?}",

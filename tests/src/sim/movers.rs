@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use chronik_core::coordinator::transaction::{
-    ProducerEpoch, TransactionAnswer, TransactionQuestion, TransactionRequest,
+    ProducerEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
 };
 use chronik_core::coordinator::{GroupResponse, RequestKind};
 use chronik_core::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE};
@@ -48,7 +48,7 @@ pub(super) const ASK_MS: u64 = 5_000;
 
 /// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum TxnOutcome {
     /// No commit was requested, so none of its records may be visible.
     Aborted,
     /// The commit request got no response, so either all or none of its records are visible.
@@ -70,7 +70,7 @@ enum Step {
 
 /// A request from a transactional producer.
 #[derive(Clone, Debug)]
-pub enum MoverAsk {
+pub enum TxnProducerRequest {
     MakeTopic,
     /// A DeleteRecords or DeleteTopics request for the topic of the `churn` module.
     Churn,
@@ -92,7 +92,7 @@ pub(super) struct Mover {
     /// Sequential number of the current transaction.
     pub(super) number: u32,
     /// The partitions that each transaction writes to, and its outcome.
-    pub(super) transactions: BTreeMap<u32, (Vec<i32>, Fate)>,
+    pub(super) transactions: BTreeMap<u32, (Vec<i32>, TxnOutcome)>,
     steps: VecDeque<Step>,
     /// Whether the coordinator has added the partitions of the current transaction (version 1).
     has_begun: bool,
@@ -102,7 +102,7 @@ pub(super) struct Mover {
 
 /// All transactional producers.
 #[derive(Debug, Default)]
-pub(super) struct Movers {
+pub(super) struct TxnProducers {
     pub(super) all: Vec<Mover>,
     is_making: bool,
 }
@@ -124,7 +124,7 @@ pub(super) fn id(mover: usize) -> String {
 impl World {
     /// Runs the next action of a random producer.
     pub(super) fn move_on(&mut self) {
-        if !self.plan.transacts || !self.has_moving_topics() {
+        if !self.plan.transacts || !self.has_txn_topics() {
             return;
         }
         if self.movers.all.is_empty() {
@@ -136,8 +136,8 @@ impl World {
     }
 
     /// Returns whether the required topics exist, and requests the creation of a missing one.
-    fn has_moving_topics(&mut self) -> bool {
-        let Some(snapshot) = self.some_snapshot() else { return false };
+    fn has_txn_topics(&mut self) -> bool {
+        let Some(snapshot) = self.random_snapshot() else { return false };
         let missing = [TOPIC, TRANSACTION_STATE, CONSUMER_OFFSETS]
             .into_iter()
             .chain(self.plan.churns.then_some(CHURN))
@@ -156,7 +156,7 @@ impl World {
             ControllerRequest::AutoCreate(vec![name.to_owned()])
         };
         let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
-        self.ask(target, Vec::new(), 12, Asked::Mover(MoverAsk::MakeTopic), ASK_MS, request);
+        self.ask(target, Vec::new(), 12, Asked::Mover(TxnProducerRequest::MakeTopic), ASK_MS, request);
         false
     }
 
@@ -188,7 +188,7 @@ impl World {
         for mover in 0..self.movers.all.len() {
             let is_idle = self.movers.all[mover].steps.is_empty() && !self.movers.all[mover].is_asking;
             are_done &= is_idle;
-            if !is_idle && (!self.plan.churns || self.has_moving_topics()) {
+            if !is_idle && (!self.plan.churns || self.has_txn_topics()) {
                 self.step_mover(mover);
             }
         }
@@ -209,22 +209,29 @@ impl World {
                 let partitions =
                     partitions.iter().map(|(topic, partition)| (topic.as_str().into(), *partition));
                 let partitions = partitions.collect();
-                self.ask_transaction(mover, TransactionQuestion::Add { producer, partitions, version });
+                self.ask_transaction(mover, TransactionOperation::Add { producer, partitions, version });
             }
             Step::Write(topic, partition) => {
                 let number = self.movers.all[mover].number;
                 let sequence =
                     self.movers.all[mover].sequences.get(&(topic, partition)).copied().unwrap_or(0);
-                self.write(mover, MoverAsk::Write(mover), producer, (topic, partition), sequence, number);
+                self.write(
+                    mover,
+                    TxnProducerRequest::Write(mover),
+                    producer,
+                    (topic, partition),
+                    sequence,
+                    number,
+                );
             }
             Step::CommitOffset => self.commit_with(mover, producer),
             Step::End(commits) => {
                 let number = self.movers.all[mover].number;
                 if commits && let Some((_, fate)) = self.movers.all[mover].transactions.get_mut(&number) {
-                    *fate = Fate::Unknown;
+                    *fate = TxnOutcome::Unknown;
                 }
                 let spare = self.movers.all[mover].spare;
-                self.ask_transaction(mover, TransactionQuestion::End { producer, commits, version, spare });
+                self.ask_transaction(mover, TransactionOperation::End { producer, commits, version, spare });
             }
         }
     }
@@ -233,10 +240,11 @@ impl World {
         let Some(spare) = self.movers.all[mover].spare else {
             let Some(target) = self.some_shard_0() else { return };
             self.movers.all[mover].is_asking = true;
-            let asked = Asked::Mover(MoverAsk::ProducerId(mover));
+            let asked = Asked::Mover(TxnProducerRequest::ProducerId(mover));
             return self.ask(target, Vec::new(), 12, asked, u64::MAX, Request::ProducerId);
         };
-        let question = TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(spare) };
+        let question =
+            TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(spare) };
         self.ask_transaction(mover, question);
     }
 
@@ -249,12 +257,12 @@ impl World {
         partitions.remove(self.rng.random_range(0..partitions.len()));
         let commits = self.rng.random_bool(0.7);
         let offsets = self
-            .some_snapshot()
+            .random_snapshot()
             .and_then(|snapshot| Some(snapshot.coordinator_partition(CONSUMER_OFFSETS, &id(mover))?.0));
         let Some(offsets) = offsets else { return };
         let this = &mut self.movers.all[mover];
         this.number += 1;
-        this.transactions.insert(this.number, (partitions.clone(), Fate::Aborted));
+        this.transactions.insert(this.number, (partitions.clone(), TxnOutcome::Aborted));
         let churn = self.plan.churns.then_some((CHURN, 0));
         let places =
             churn.into_iter().chain(partitions.iter().map(|partition| (TOPIC, *partition))).chain(churn);
@@ -269,8 +277,8 @@ impl World {
         self.count("transactions");
     }
 
-    fn ask_transaction(&mut self, mover: usize, question: TransactionQuestion) {
-        let Some(snapshot) = self.some_snapshot() else { return };
+    fn ask_transaction(&mut self, mover: usize, question: TransactionOperation) {
+        let Some(snapshot) = self.random_snapshot() else { return };
         let partition = snapshot.coordinator_partition(TRANSACTION_STATE, &id(mover));
         let Some(target) =
             partition.and_then(|(_, view)| self.target(node_number(view.leader?.node), view.group))
@@ -280,13 +288,13 @@ impl World {
         self.movers.all[mover].is_asking = true;
         let request = Box::new(TransactionRequest { id: id(mover).as_str().into(), question });
         let request = Request::Transaction { partition: target.group, request };
-        let asked = Asked::Mover(MoverAsk::Coordinator(mover));
+        let asked = Asked::Mover(TxnProducerRequest::Coordinator(mover));
         self.ask(target, vec![target.group], 12, asked, ASK_MS, request);
     }
 
     /// Returns the leader of a partition according to the client's metadata.
     pub(super) fn partition_target(&mut self, topic: &str, partition: i32) -> Option<Target> {
-        let snapshot = self.some_snapshot()?;
+        let snapshot = self.random_snapshot()?;
         let view = snapshot.topic(topic)?.partition(partition)?;
         self.target(node_number(view.leader?.node), view.group)
     }
@@ -294,7 +302,7 @@ impl World {
     fn write(
         &mut self,
         mover: usize,
-        ask: MoverAsk,
+        ask: TxnProducerRequest,
         producer: ProducerEpoch,
         (topic, partition): (&str, i32),
         sequence: i32,
@@ -313,7 +321,7 @@ impl World {
             header: HeaderTrust::Claimed,
             transaction: Some(transaction.into()),
         };
-        if matches!(ask, MoverAsk::Write(_)) {
+        if matches!(ask, TxnProducerRequest::Write(_)) {
             self.movers.all[mover].is_asking = true;
         }
         let slice = ProduceSlice { acks: Acks::All, timeout_ms: ASK_MS as u32, items: vec![item] };
@@ -321,7 +329,7 @@ impl World {
     }
 
     fn commit_with(&mut self, mover: usize, producer: ProducerEpoch) {
-        let Some(snapshot) = self.some_snapshot() else { return };
+        let Some(snapshot) = self.random_snapshot() else { return };
         let Some(target) = self.coordinator(&id(mover), &snapshot) else { return };
         let partition = TxnOffsetCommitRequestPartition::default()
             .with_committed_offset(i64::from(self.movers.all[mover].number))
@@ -339,35 +347,38 @@ impl World {
         self.movers.all[mover].is_asking = true;
         let version = if self.movers.all[mover].version == 2 { 5 } else { 3 };
         let request = group_request(target.group, RequestKind::TxnOffsetCommit(request), version);
-        let asked = Asked::Mover(MoverAsk::CommitOffset(mover));
+        let asked = Asked::Mover(TxnProducerRequest::CommitOffset(mover));
         self.ask(target, vec![target.group], 12, asked, ASK_MS, request);
     }
 
     /// Handles a producer's request whose outcome is unknown. The producer will retry it.
-    pub(super) fn mover_not_decided(&mut self, ask: &MoverAsk) {
+    pub(super) fn mover_not_decided(&mut self, ask: &TxnProducerRequest) {
         match ask {
-            MoverAsk::MakeTopic => self.movers.is_making = false,
-            MoverAsk::ZombieWrites | MoverAsk::Churn => {}
-            MoverAsk::ProducerId(mover)
-            | MoverAsk::Coordinator(mover)
-            | MoverAsk::Write(mover)
-            | MoverAsk::CommitOffset(mover) => self.movers.all[*mover].is_asking = false,
+            TxnProducerRequest::MakeTopic => self.movers.is_making = false,
+            TxnProducerRequest::ZombieWrites | TxnProducerRequest::Churn => {}
+            TxnProducerRequest::ProducerId(mover)
+            | TxnProducerRequest::Coordinator(mover)
+            | TxnProducerRequest::Write(mover)
+            | TxnProducerRequest::CommitOffset(mover) => self.movers.all[*mover].is_asking = false,
         }
     }
 
     /// Checks a response to a producer.
-    pub(super) fn mover_told(&mut self, ask: MoverAsk, reply: Reply) -> Result<(), String> {
+    pub(super) fn check_txn_response(&mut self, ask: TxnProducerRequest, reply: Reply) -> Result<(), String> {
         self.mover_not_decided(&ask);
         match (ask, reply) {
-            (MoverAsk::MakeTopic | MoverAsk::ZombieWrites | MoverAsk::Churn, _) => Ok(()),
-            (MoverAsk::ProducerId(mover), Reply::ProducerId(given)) => {
+            (
+                TxnProducerRequest::MakeTopic | TxnProducerRequest::ZombieWrites | TxnProducerRequest::Churn,
+                _,
+            ) => Ok(()),
+            (TxnProducerRequest::ProducerId(mover), Reply::ProducerId(given)) => {
                 self.movers.all[mover].spare = given.ok();
                 Ok(())
             }
-            (MoverAsk::Coordinator(mover), Reply::Transaction(answer)) => {
+            (TxnProducerRequest::Coordinator(mover), Reply::Transaction(answer)) => {
                 self.coordinator_told(mover, *answer)
             }
-            (MoverAsk::Write(mover), Reply::Produce(outcomes)) => {
+            (TxnProducerRequest::Write(mover), Reply::Produce(outcomes)) => {
                 let error = outcomes[0].error;
                 if error == ErrorCode::None {
                     let this = &mut self.movers.all[mover];
@@ -379,7 +390,7 @@ impl World {
                 }
                 self.mover_refused(mover, error)
             }
-            (MoverAsk::CommitOffset(mover), Reply::Group(response)) => {
+            (TxnProducerRequest::CommitOffset(mover), Reply::Group(response)) => {
                 let GroupResponse::TxnOffsetCommit(response) = *response else {
                     return Err(format!("unexpected response to TxnOffsetCommit: {response:?}"));
                 };
@@ -394,19 +405,19 @@ impl World {
         }
     }
 
-    fn coordinator_told(&mut self, mover: usize, answer: TransactionAnswer) -> Result<(), String> {
+    fn coordinator_told(&mut self, mover: usize, answer: TransactionResponse) -> Result<(), String> {
         let this = &mut self.movers.all[mover];
         match (answer, this.steps.front()) {
-            (TransactionAnswer::Producer(producer), None) => {
+            (TransactionResponse::Producer(producer), None) => {
                 (this.producer, this.spare, this.has_begun) = (Some(producer), None, false);
                 this.sequences.clear();
             }
-            (TransactionAnswer::Added, Some(Step::Add(_))) => {
+            (TransactionResponse::Added, Some(Step::Add(_))) => {
                 this.steps.pop_front();
                 this.has_begun = true;
             }
-            (TransactionAnswer::Producer(next), Some(Step::End(commits))) => {
-                let fate = if *commits { Fate::Committed } else { Fate::Aborted };
+            (TransactionResponse::Producer(next), Some(Step::End(commits))) => {
+                let fate = if *commits { TxnOutcome::Committed } else { TxnOutcome::Aborted };
                 if let Some((_, known)) = this.transactions.get_mut(&this.number) {
                     *known = fate;
                 }
@@ -416,9 +427,9 @@ impl World {
                     this.producer = Some(next);
                     this.sequences.clear();
                 }
-                self.count(if fate == Fate::Committed { "commits" } else { "aborts" });
+                self.count(if fate == TxnOutcome::Committed { "commits" } else { "aborts" });
             }
-            (TransactionAnswer::Refused(error), _) => return self.mover_refused(mover, error),
+            (TransactionResponse::Refused(error), _) => return self.mover_refused(mover, error),
             (answer, step) => {
                 return Err(format!("unexpected response to {step:?} of {}: {answer:?}", id(mover)));
             }
@@ -484,7 +495,8 @@ impl World {
         // transaction whose commit is in flight may still include the write. Second, a version 1 client
         // learns of its commit before the partitions do, and keeps its epoch. Anything that it writes before
         // it begins the next transaction therefore becomes part of the committed one.
-        let is_unknown = this.transactions.get(&this.number).is_some_and(|(_, fate)| *fate == Fate::Unknown);
+        let is_unknown =
+            this.transactions.get(&this.number).is_some_and(|(_, fate)| *fate == TxnOutcome::Unknown);
         let may_commit = is_unknown || (this.version == 1 && !this.has_begun);
         if self.phase == Phase::Work && !may_commit && self.rng.random_bool(0.5) {
             self.count("zombies");
@@ -492,9 +504,9 @@ impl World {
             this.number += 1;
             let number = this.number;
             let partition = self.rng.random_range(0..PARTITIONS);
-            self.movers.all[mover].transactions.insert(number, (vec![partition], Fate::Aborted));
+            self.movers.all[mover].transactions.insert(number, (vec![partition], TxnOutcome::Aborted));
             let sequence = sequences.get(&(TOPIC, partition)).copied().unwrap_or(0);
-            self.write(mover, MoverAsk::ZombieWrites, old, (TOPIC, partition), sequence, number);
+            self.write(mover, TxnProducerRequest::ZombieWrites, old, (TOPIC, partition), sequence, number);
         }
     }
 }

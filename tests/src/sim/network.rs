@@ -16,7 +16,7 @@ use chronik_core::shard::message::{PeerMessage, PeerOut};
 use rand::Rng;
 
 use super::setup::{node_id, node_number};
-use super::world::{Happening, World};
+use super::world::{World, WorldEvent};
 
 /// Duration of silence after which a peer connection counts as broken.
 const SILENCE_US: u64 = 600_000;
@@ -129,7 +129,7 @@ impl World {
                 let link = self.network.links.entry(id).or_default();
                 *link = Link { epoch: link.epoch + 1, ..Link::default() };
                 let (epoch, delay_us) = (link.epoch, self.rng.random_range(10..5_000));
-                self.queue.after(delay_us, Happening::Network(NetEvent::Dial(id, epoch)));
+                self.queue.after(delay_us, WorldEvent::Network(NetEvent::Dial(id, epoch)));
             }
         }
         self.break_links_to(node, 1..10_000);
@@ -156,7 +156,7 @@ impl World {
         let links: Vec<(LinkId, u64)> = self.network.links.iter().filter_map(up).collect();
         for (id, epoch) in links {
             let delay_us = self.rng.random_range(within_us.clone());
-            self.queue.after(delay_us, Happening::Network(NetEvent::Break(id, epoch)));
+            self.queue.after(delay_us, WorldEvent::Network(NetEvent::Break(id, epoch)));
         }
     }
 
@@ -203,7 +203,7 @@ impl World {
             }
             let epoch = self.network.links[&id].epoch;
             let delay_us = SILENCE_US + self.rng.random_range(1..NOTICE_US);
-            self.queue.after(delay_us, Happening::Network(NetEvent::Silent(id, epoch)));
+            self.queue.after(delay_us, WorldEvent::Network(NetEvent::Silent(id, epoch)));
         }
     }
 
@@ -236,7 +236,7 @@ impl World {
         if disorder && self.rng.random_bool(0.04) {
             let late_us = delay_us + self.rng.random_range(0..20_000);
             let copy = NetEvent::Arrive(id, link.epoch, message.clone());
-            self.queue.at(now_us + late_us, Happening::Network(copy));
+            self.queue.at(now_us + late_us, WorldEvent::Network(copy));
         }
         let mut at_us = now_us + delay_us;
         if disorder && self.rng.random_bool(0.04) {
@@ -245,7 +245,7 @@ impl World {
             at_us = at_us.max(link.newest_us);
             link.newest_us = at_us;
         }
-        self.queue.at(at_us, Happening::Network(NetEvent::Arrive(id, link.epoch, message)));
+        self.queue.at(at_us, WorldEvent::Network(NetEvent::Arrive(id, link.epoch, message)));
     }
 
     pub(super) fn network_step(&mut self, event: NetEvent) {
@@ -284,7 +284,7 @@ impl World {
         self.count("links broken");
         self.tell_link(id, Event::NodeDown { node: node_id(id.to), refused });
         let delay_us = self.rng.random_range(10..20_000);
-        self.queue.after(delay_us, Happening::Network(NetEvent::Dial(id, epoch + 1)));
+        self.queue.after(delay_us, WorldEvent::Network(NetEvent::Dial(id, epoch + 1)));
     }
 
     fn tell_link(&mut self, id: LinkId, event: Event) {
@@ -307,7 +307,7 @@ impl World {
             let news = refused && !link.refused_told;
             link.refused_told |= refused;
             let delay_us = self.rng.random_range(full_us / 2..full_us);
-            self.queue.after(delay_us, Happening::Network(NetEvent::Dial(id, epoch)));
+            self.queue.after(delay_us, WorldEvent::Network(NetEvent::Dial(id, epoch)));
             if news {
                 self.tell_link(id, Event::NodeDown { node: node_id(id.to), refused: true });
             }

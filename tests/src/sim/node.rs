@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
-use chronik_core::metadata::recency::Recency;
+use chronik_core::metadata::recency::Freshness;
 use chronik_core::metadata::snapshot::Snapshot;
 use chronik_core::metadata::state::{Broker, Change};
 use chronik_core::node::data::{DataSetup, fit_shards, open_shards};
@@ -23,7 +23,7 @@ use chronik_core::shard::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
 use chronik_wal::disk::{OpenMode, SimDisk};
 use chronik_wal::identity::{Identity, shard_of};
 use chronik_wal::shard_wal::{TurnWrite, WalConfig, WalError, write_turn_blocking};
-use chronik_wal::types::{NodeId, ShardId, TurnNumber};
+use chronik_wal::types::{NodeId, ShardId, WalWriteNumber};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 use uuid::Uuid;
@@ -31,13 +31,13 @@ use uuid::Uuid;
 use super::caching::WINDOW_MS;
 use super::consumers::renew;
 use super::disk::NodeDisk;
-use super::door::Door;
+use super::door::NodeAuth;
 use super::queue::Queue;
-use super::rights::Coming;
+use super::rights::UserRequest;
 use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
 
 /// Exit message of a node that cannot store the cluster ID.
-pub const NOTING: &str = "noting the cluster's id";
+pub const CLUSTER_ID_STORE_FAILED: &str = "noting the cluster's id";
 
 /// Exit message of a node that has detected that its data directory is an outdated copy.
 pub const OUTDATED: &str = "outdated data directory";
@@ -67,7 +67,7 @@ pub enum Step {
     /// A helper thread is free again.
     HelperFree(usize),
     /// A user's request is read from its connection.
-    Come(Coming),
+    Come(UserRequest),
 }
 
 /// An output of a node to the rest of the simulation.
@@ -77,7 +77,7 @@ pub enum Told {
     /// A message from this shard to another node.
     Peer(usize, PeerOut),
     /// A user's request needs authorization.
-    Came(Coming),
+    Came(UserRequest),
     /// The process exits, with the given reason.
     Died(String),
 }
@@ -137,7 +137,7 @@ pub struct Node {
     has_groups: bool,
     balances: bool,
     /// Authentication and authorization state of the running process.
-    pub door: Option<Door>,
+    pub door: Option<NodeAuth>,
     identity: Option<Identity>,
     /// Arrival time of the latest message per sender and receiving shard, which keeps messages in order.
     arrivals: BTreeMap<(usize, usize), u64>,
@@ -225,8 +225,8 @@ impl Node {
         };
         let wall_ms = self.now(self.queue.now_us()).wall_ms;
         let nodes = self.founders;
-        let recency = Arc::new(Recency::new(self.judges));
-        self.door = Some(Door::new(recency.clone()));
+        let recency = Arc::new(Freshness::new(self.judges));
+        self.door = Some(NodeAuth::new(recency.clone()));
         let setup = data_setup(self.number, nodes, &self.wal, &self.limits, shards, rng.next_u64(), wall_ms);
         let mut setup = DataSetup { recency, ..setup };
         setup.configs.extend(super::sharers::configs().filter(|_| self.has_groups));
@@ -277,7 +277,7 @@ impl Node {
     }
 
     /// Queues a user's request for authorization as soon as the node runs.
-    pub fn comes(&mut self, coming: Coming) {
+    pub fn comes(&mut self, coming: UserRequest) {
         self.queue.after(0, Step::Come(coming));
     }
 
@@ -489,7 +489,7 @@ impl Node {
         if identity.cluster_id.as_deref() != Some(id) {
             identity.cluster_id = Some(id.to_string());
             if let Err(error) = identity.store(&self.disk, Path::new(DATA)) {
-                told.push(Told::Died(format!("{NOTING}: {error}")));
+                told.push(Told::Died(format!("{CLUSTER_ID_STORE_FAILED}: {error}")));
             }
         }
     }
@@ -542,7 +542,7 @@ impl Node {
         }
     }
 
-    fn turn_durable(&mut self, shard: usize, turn: TurnNumber, rng: &mut SmallRng) {
+    fn turn_durable(&mut self, shard: usize, turn: WalWriteNumber, rng: &mut SmallRng) {
         self.queue.after(rng.random_range(1..80), Step::Arrive(shard, Event::TurnDurable(turn)));
     }
 }

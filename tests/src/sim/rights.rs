@@ -3,11 +3,11 @@
 //!
 //! Each password and each ACL binding is tracked as a separate [`Fact`], with at most one change in flight.
 //! The result of a change is known once the change is acknowledged. A node may keep using the old value for
-//! at most [`RIGHTS_HOLD_MS`].
+//! at most [`STALENESS_MAX_MS`].
 
 use std::collections::BTreeMap;
 
-use chronik_core::metadata::recency::RIGHTS_HOLD_MS;
+use chronik_core::metadata::recency::STALENESS_MAX_MS;
 use chronik_core::metadata::requests::{ControllerReply, ControllerRequest};
 use chronik_core::metadata::security::{PasswordChange, UserKey};
 use chronik_core::shard::message::{Reply, Request};
@@ -22,7 +22,7 @@ use super::admin::TIMEOUT_MS;
 use super::clients::Asked;
 use super::door::{MECHANISM, SUPER_USER, Verdict, password_text};
 use super::faults::ASKED_US_MAX;
-use super::world::{Happening, Phase, World};
+use super::world::{Phase, World, WorldEvent};
 use crate::topics::text;
 
 /// The users that need ACLs.
@@ -33,7 +33,7 @@ const OPERATIONS: [Operation; 2] = [Operation::Read, Operation::Write];
 
 /// Maximum time for which a node may authorize clients with stale metadata. It includes an extra millisecond
 /// because nodes count whole milliseconds.
-const HOLD_US: u64 = (RIGHTS_HOLD_MS + 1) * 1_000;
+const HOLD_US: u64 = (STALENESS_MAX_MS + 1) * 1_000;
 
 /// Time after an acknowledgement within which every node must have published the change, in the absence of
 /// faults.
@@ -101,7 +101,7 @@ impl Rights {
 }
 
 /// A user's request in transit to a node.
-pub struct Coming {
+pub struct UserRequest {
     id: u64,
     connection: u64,
     to: ShardId,
@@ -169,7 +169,7 @@ impl World {
     }
 
     /// Checks the response to a change.
-    pub(super) fn rights_told(&mut self, fact: Fact, reply: &ControllerReply) -> Result<(), String> {
+    pub(super) fn check_acl_response(&mut self, fact: Fact, reply: &ControllerReply) -> Result<(), String> {
         let code = match reply {
             ControllerReply::CreateAcls(reply) => reply.results[0].error_code,
             ControllerReply::DeleteAcls(reply) => reply.filter_results[0].error_code,
@@ -233,13 +233,13 @@ impl World {
         // Send most requests as the super user, so that the run makes progress.
         let is_super = self.rng.random_bool(0.6);
         let user = if is_super { SUPER_USER } else { USERS[self.rng.random_range(0..USERS.len())] };
-        self.nodes[node].comes(Coming { id, connection, to, request, user, operation });
+        self.nodes[node].comes(UserRequest { id, connection, to, request, user, operation });
         None
     }
 
     /// Authorizes a request that has arrived at a node, and then forwards or rejects it.
-    pub(super) fn request_came(&mut self, node: usize, coming: Coming) -> Result<(), String> {
-        let Coming { id, connection, to, request, user, operation } = coming;
+    pub(super) fn authorize_request(&mut self, node: usize, coming: UserRequest) -> Result<(), String> {
+        let UserRequest { id, connection, to, request, user, operation } = coming;
         let verdict = self.judge(node, user, operation)?;
         self.trace(id << 3 ^ verdict_number(verdict));
         if let Verdict::Served(_) = verdict {
@@ -248,13 +248,13 @@ impl World {
             return Ok(());
         }
         let delay_us = self.rng.random_range(10..400);
-        self.queue.after(delay_us, Happening::Reply(id, Reply::Unavailable, Vec::new()));
+        self.queue.after(delay_us, WorldEvent::Reply(id, Reply::Unavailable, Vec::new()));
         Ok(())
     }
 
     /// Checks whether a random node authorizes a random user. This is cheaper than a full request, so revoked
     /// permissions are tested often.
-    pub(super) fn knock(&mut self) -> Result<(), String> {
+    pub(super) fn probe_authorization(&mut self) -> Result<(), String> {
         if !self.plan.rights || self.phase != Phase::Work {
             return Ok(());
         }

@@ -263,7 +263,7 @@ pub fn sizes(rng: &mut SmallRng) -> (WalConfig, ShardLimits) {
 
 /// Adjusts the sizes for runs with direct writes, so that any batch that covers a whole block is written
 /// directly.
-pub fn sizes_for_places(rng: &mut SmallRng, wal: &mut WalConfig, limits: &mut ShardLimits) {
+pub fn sizes_for_direct_writes(rng: &mut SmallRng, wal: &mut WalConfig, limits: &mut ShardLimits) {
     wal.placed_bytes_min = 8_300;
     limits.ahead_bytes = rng.random_range(32..256) << 10;
 }

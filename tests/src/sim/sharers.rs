@@ -17,8 +17,8 @@ use chronik_core::metadata::requests::ControllerRequest;
 use chronik_core::shard::message::{Acks, HeaderTrust, ProduceItem, ProduceSlice, Reply, Request};
 use chronik_core::shard::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
 use chronik_net::codec::modern::{
-    Acknowledgement, AskedStarts, Delivery, DescribeShareOffsets, ModernRequest, ModernResponse,
-    ShareHeartbeat, Start,
+    Acknowledgement, Delivery, DescribeShareOffsets, DescribeShareOffsetsGroup, ModernRequest,
+    ModernResponse, ShareHeartbeat, Start,
 };
 use chronik_net::codec::{ErrorCode, Uuid};
 use chronik_wal::records::BatchBuilder;
@@ -67,7 +67,7 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
 
 /// The members, and what they have seen.
 #[derive(Debug, Default)]
-pub struct Sharers {
+pub struct ShareConsumers {
     /// The offsets that each member has acquired in its partition. `None` while its request is in flight.
     hands: BTreeMap<usize, Option<Vec<i64>>>,
     partitions: [Partition; USED],
@@ -95,7 +95,7 @@ struct Record {
 
 /// A request from a share group member.
 #[derive(Clone, Debug)]
-pub enum SharerAsk {
+pub enum ShareConsumerRequest {
     /// A metadata change that the members need.
     Make,
     /// A batch for a partition, with the partition's `lost_count`.
@@ -114,7 +114,7 @@ impl World {
     /// Returns the topic's ID once all topics and configs that the groups need exist. Until then, requests
     /// the next missing one.
     pub(super) fn queue_id(&mut self) -> Option<Uuid> {
-        let snapshot = self.some_snapshot()?;
+        let snapshot = self.random_snapshot()?;
         let request = match [CONSUMER_OFFSETS, SHARE_STATE, TOPIC]
             .into_iter()
             .find(|name| snapshot.topic(name).is_none())
@@ -139,14 +139,14 @@ impl World {
         self.consumers.troubled_us = self.now_us();
         let target = self.some_shard_0().filter(|_| !std::mem::replace(&mut self.sharers.is_making, true))?;
         let request = Request::Controller { request: Box::new(request), timeout_ms: ASK_MS as u32 };
-        self.ask(target, Vec::new(), 14, Asked::Sharer(SharerAsk::Make), ASK_MS, request);
+        self.ask(target, Vec::new(), 14, Asked::ShareTestMember(ShareConsumerRequest::Make), ASK_MS, request);
         None
     }
 
     /// Runs one action of a random member.
     pub(super) fn sharer_step(&mut self) {
         let Some(topic_id) = self.queue_id() else { return };
-        let asked = Asked::Sharer(SharerAsk::Group);
+        let asked = Asked::ShareTestMember(ShareConsumerRequest::Group);
         if !self.sharers.is_assigned {
             let beat = ShareHeartbeat {
                 group_id: TOPIC.into(),
@@ -157,7 +157,7 @@ impl World {
             return self.ask_modern(asked, ModernRequest::ShareGroupHeartbeat(beat));
         }
         let member = self.rng.random_range(0..2 * USED);
-        let leader = self.some_snapshot().and_then(|snapshot| {
+        let leader = self.random_snapshot().and_then(|snapshot| {
             let view = snapshot.partition(&topic_id, (member % USED) as i32)?;
             self.target(node_number(view.leader?.node), view.group)
         });
@@ -165,7 +165,7 @@ impl World {
             (0..2, Some(leader)) if self.phase == Phase::Work => self.enqueue(member % USED, leader),
             (0..9, Some(leader)) => self.fetch_shared(member, leader),
             _ => {
-                let groups = vec![AskedStarts { group_id: TOPIC.into(), topics: None }];
+                let groups = vec![DescribeShareOffsetsGroup { group_id: TOPIC.into(), topics: None }];
                 self.ask_modern(
                     asked,
                     ModernRequest::DescribeShareGroupOffsets(DescribeShareOffsets { groups }),
@@ -187,8 +187,8 @@ impl World {
         };
         let request =
             Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: 5_000, items: vec![item] });
-        let ask = SharerAsk::Produce(partition, self.sharers.partitions[partition].lost_count);
-        self.ask(to, vec![to.group], 14, Asked::Sharer(ask), ASK_MS, request);
+        let ask = ShareConsumerRequest::Produce(partition, self.sharers.partitions[partition].lost_count);
+        self.ask(to, vec![to.group], 14, Asked::ShareTestMember(ask), ASK_MS, request);
     }
 
     fn fetch_shared(&mut self, member: usize, to: Target) {
@@ -226,7 +226,8 @@ impl World {
             items,
             wish: Some(wish),
         };
-        let asked = Asked::Sharer(SharerAsk::Fetch(member, accepted, partition.lost_count));
+        let asked =
+            Asked::ShareTestMember(ShareConsumerRequest::Fetch(member, accepted, partition.lost_count));
         self.ask(
             to,
             vec![to.group],
@@ -237,21 +238,26 @@ impl World {
         );
     }
 
-    pub(super) fn sharer_not_decided(&mut self, ask: &SharerAsk) {
+    pub(super) fn sharer_not_decided(&mut self, ask: &ShareConsumerRequest) {
         match ask {
-            SharerAsk::Make => self.sharers.is_making = false,
-            SharerAsk::Fetch(member, ..) => {
+            ShareConsumerRequest::Make => self.sharers.is_making = false,
+            ShareConsumerRequest::Fetch(member, ..) => {
                 self.sharers.hands.remove(member);
                 self.sharers.partitions[member % USED].lost_count += 1;
             }
-            SharerAsk::Produce(..) | SharerAsk::Group => {}
+            ShareConsumerRequest::Produce(..) | ShareConsumerRequest::Group => {}
         }
     }
 
     /// Checks a response to a member.
-    pub(super) fn sharer_told(&mut self, ask: SharerAsk, asked_us: u64, reply: Reply) -> Result<(), String> {
+    pub(super) fn check_share_response(
+        &mut self,
+        ask: ShareConsumerRequest,
+        asked_us: u64,
+        reply: Reply,
+    ) -> Result<(), String> {
         match (ask, reply) {
-            (SharerAsk::Produce(partition, lost_before), Reply::Produce(outcomes))
+            (ShareConsumerRequest::Produce(partition, lost_before), Reply::Produce(outcomes))
                 if outcomes[0].error == ErrorCode::None =>
             {
                 let (first, records) =
@@ -260,7 +266,7 @@ impl World {
                     records.entry(offset).or_insert(Record { lost_before, ..Record::default() });
                 }
             }
-            (SharerAsk::Fetch(member, accepted, lost_before), Reply::Share(rows)) => {
+            (ShareConsumerRequest::Fetch(member, accepted, lost_before), Reply::Share(rows)) => {
                 let now_us = self.now_us();
                 let partition = &mut self.sharers.partitions[member % USED];
                 partition.lost_count +=
@@ -281,7 +287,7 @@ impl World {
                         .iter()
                         .flat_map(|topic| &topic.partitions)
                         .take(USED)
-                        .try_for_each(|row| self.start_told(row))?;
+                        .try_for_each(|row| self.check_start_offset(row))?;
                 }
                 GroupResponse::DeleteGroups(answer) => {
                     self.sharers.is_deleted |= [0, 69].contains(&answer.results[0].error_code)
@@ -327,7 +333,7 @@ impl World {
         Ok(())
     }
 
-    fn start_told(&mut self, row: &Start) -> Result<(), String> {
+    fn check_start_offset(&mut self, row: &Start) -> Result<(), String> {
         let (limit, number) = (self.deliveries_max() as usize, row.partition as usize);
         let under_way = self
             .sharers
@@ -358,7 +364,7 @@ impl World {
             let request = DeleteGroupsRequest::default().with_groups_names(vec![text(TOPIC).into()]);
             self.ask_coordinator_of(
                 TOPIC,
-                Asked::Sharer(SharerAsk::Group),
+                Asked::ShareTestMember(ShareConsumerRequest::Group),
                 RequestKind::DeleteGroups(request),
                 1,
             );

@@ -25,7 +25,7 @@ impl World {
                 && !node.paused
                 && (node.disks == 0 || votes_on_metadata(node))
                 && !self.network.is_cut_somewhere(number)
-                && !self.weather.has_bad_disk(number);
+                && !self.active_faults.has_bad_disk(number);
             let steady = &mut self.steady[number];
             if !is_well || steady.run != node.starts {
                 *steady = Steady { since_us: now_us, run: node.starts };

@@ -3,7 +3,7 @@
 
 use chronik_net::codec::Uuid;
 use chronik_net::codec::modern::{
-    Assignment, Described, DescribedGroup, DescribedStreamsGroup, HeartbeatAnswer, ModernRequest,
+    Assignment, Described, DescribedGroup, DescribedStreamsGroup, GroupHeartbeatResponse, ModernRequest,
     ModernResponse, Partitions, StreamsHeartbeat, Subtopology, Topology,
 };
 
@@ -39,7 +39,7 @@ pub(super) fn request(of_consumer: ModernRequest) -> ModernRequest {
 pub(super) fn response(to_instance: ModernResponse) -> ModernResponse {
     match to_instance {
         ModernResponse::StreamsGroupHeartbeat(answer) => {
-            ModernResponse::ConsumerGroupHeartbeat(HeartbeatAnswer {
+            ModernResponse::ConsumerGroupHeartbeat(GroupHeartbeatResponse {
                 fault: answer.fault,
                 member_epoch: answer.member_epoch,
                 assignment: answer.active.map(|rows| Assignment { topics: renamed(rows, Uuid::nil()) }),

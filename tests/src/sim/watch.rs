@@ -152,7 +152,7 @@ impl Watch {
             *offset = now.high_watermark.max(*offset);
             // A replica that was removed and added again is a new replica, which starts empty.
             let before = self.replicas.insert((node, group), now).filter(|before| before.peer == now.peer);
-            self.remembers(node, disk, shard, group, before.is_none())?;
+            self.check_incarnation(node, disk, shard, group, before.is_none())?;
             let from = before.map_or(0, |before| before.applied);
             if let Some(before) = before
                 && (now.high_watermark < before.high_watermark || now.log_start < before.log_start)
@@ -177,7 +177,7 @@ impl Watch {
 
     /// Checks that a peer ID is only ever used on one disk of one node, and that the replica with this ID
     /// never loses entries that it had on that disk (core/docs/safety.md, rule 8).
-    fn remembers(
+    fn check_incarnation(
         &mut self,
         node: usize,
         disk: u64,

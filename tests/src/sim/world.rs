@@ -18,18 +18,18 @@ use rand::{Rng, RngCore, SeedableRng};
 use super::caching::Ledger;
 use super::clients::{Clients, Pending};
 use super::consumers::Consumers;
-use super::faults::Weather;
+use super::faults::ActiveFaults;
 use super::incidents::{Incident, Progress, RESERVE_BYTES};
 use super::model::Model;
 use super::moved::Readers;
-use super::movers::Movers;
+use super::movers::TxnProducers;
 use super::network::{NetEvent, Network};
 use super::node::{Node, Step, Told};
 use super::queue::Queue;
 use super::records::Place;
 use super::rights::Rights;
-use super::setup::{Planted, RunPlan, sizes, sizes_for_places, small_limits};
-use super::sharers::Sharers;
+use super::setup::{Planted, RunPlan, sizes, sizes_for_direct_writes, small_limits};
+use super::sharers::ShareConsumers;
 use super::steady::Steady;
 use super::watch::Watch;
 
@@ -112,14 +112,14 @@ pub enum Phase {
 }
 
 /// A scheduled event outside the nodes.
-pub enum Happening {
+pub enum WorldEvent {
     /// The clients run one step.
     Clients,
     /// A response reaches a client. It carries the Raft groups that had a newer leader on another node when
     /// it was sent, each with the time of that leader change.
     Reply(u64, Reply, Vec<(RaftGroupId, u64)>),
     /// A fault may start or end.
-    Weather,
+    ActiveFaults,
     /// Some of these nodes are killed or lose power at once.
     Strike(Vec<usize>),
     /// A node is started.
@@ -136,20 +136,20 @@ pub enum Happening {
 pub struct World {
     pub(super) plan: RunPlan,
     pub(super) rng: SmallRng,
-    pub(super) queue: Queue<Happening>,
+    pub(super) queue: Queue<WorldEvent>,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
     pub(super) watch: Watch,
     pub(super) model: Model,
     pub(super) clients: Clients,
-    pub(super) weather: Weather,
+    pub(super) active_faults: ActiveFaults,
     pub(super) incident: Progress,
     pub(super) ledger: Ledger,
-    pub(super) movers: Movers,
+    pub(super) movers: TxnProducers,
     pub(super) readers: Readers,
     pub(super) rights: Rights,
     pub(super) consumers: Consumers,
-    pub(super) sharers: Sharers,
+    pub(super) sharers: ShareConsumers,
     /// The healthy period of each node.
     pub(super) steady: Vec<Steady>,
     pub(super) pending: BTreeMap<u64, Pending>,
@@ -186,7 +186,7 @@ impl World {
         let mut rng = SmallRng::seed_from_u64(plan.seed);
         let (mut wal, mut limits) = sizes(&mut rng);
         if plan.places {
-            sizes_for_places(&mut rng, &mut wal, &mut limits);
+            sizes_for_direct_writes(&mut rng, &mut wal, &mut limits);
         }
         if plan.pools {
             limits.segment_pool.bytes_max = 1 << 20;
@@ -216,14 +216,14 @@ impl World {
         let report = Report { seed: plan.seed, ..Report::default() };
         Self {
             clients: Clients::new(&mut rng, &plan),
-            weather: Weather::new(&plan, &mut rng),
+            active_faults: ActiveFaults::new(&plan, &mut rng),
             incident: Progress::default(),
             ledger: Ledger::default(),
-            movers: Movers::default(),
+            movers: TxnProducers::default(),
             readers: Readers::default(),
             rights: Rights::default(),
             consumers: Consumers::default(),
-            sharers: Sharers::default(),
+            sharers: ShareConsumers::default(),
             steady: vec![Steady::default(); plan.nodes],
             queue: Queue::new(),
             nodes,
@@ -244,24 +244,24 @@ impl World {
     fn run(mut self) -> Result<Report, String> {
         self.prepare_first_start();
         for node in 0..self.plan.founders() {
-            self.queue.after(0, Happening::Start(node));
+            self.queue.after(0, WorldEvent::Start(node));
         }
         for node in self.plan.founders()..self.plan.nodes {
             let joins_us = self.rng.random_range(500_000..JOINS_US_MAX);
-            self.queue.after(joins_us, Happening::Start(node));
+            self.queue.after(joins_us, WorldEvent::Start(node));
         }
-        self.queue.after(1_000, Happening::Clients);
-        self.queue.after(5_000, Happening::Weather);
+        self.queue.after(1_000, WorldEvent::Clients);
+        self.queue.after(5_000, WorldEvent::ActiveFaults);
         while self.phase != Phase::Done {
             self.report.steps += 1;
             if self.report.steps > STEPS_MAX {
-                return Err(self.told_at("the run exceeded its maximum number of steps"));
+                return Err(self.failure_message("the run exceeded its maximum number of steps"));
             }
             if let Err(why) = self.step() {
-                return Err(self.told_at(&why));
+                return Err(self.failure_message(&why));
             }
         }
-        self.settle_promises(true).map_err(|why| self.told_at(&why))?;
+        self.resolve_early_acks(true).map_err(|why| self.failure_message(&why))?;
         self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
         let placed = self.nodes.iter().map(|node| node.placed).sum();
         if placed > 0 {
@@ -269,7 +269,7 @@ impl World {
         }
         (0..self.nodes.len())
             .try_for_each(|node| self.check_segments(node))
-            .map_err(|why| self.told_at(&why))?;
+            .map_err(|why| self.failure_message(&why))?;
         let files = self.nodes.iter().flat_map(|node| node.disk.files());
         let snapshots =
             files.filter(|path| path.extension().is_some_and(|extension| extension == "snapshot"));
@@ -286,7 +286,7 @@ impl World {
         Ok(self.report)
     }
 
-    fn told_at(&self, why: &str) -> String {
+    fn failure_message(&self, why: &str) -> String {
         let (ms, steps, phase) = (self.now_us() / 1_000, self.report.steps, self.phase);
         format!("at {ms} ms, step {steps}, {phase:?}: {why}; {:?}", self.report.counts)
     }
@@ -315,20 +315,20 @@ impl World {
         }
         self.trace(time_us ^ 0x5555);
         match self.queue.pop() {
-            Some(Happening::Clients) => self.clients_step(),
-            Some(Happening::Reply(id, reply, stale)) => self.answered(id, reply, &stale),
-            Some(Happening::Weather) => self.weather_step(),
-            Some(Happening::Strike(nodes)) => self.strike(&nodes),
-            Some(Happening::Start(node)) => self.start_node(node),
-            Some(Happening::Resume(node)) => {
+            Some(WorldEvent::Clients) => self.clients_step(),
+            Some(WorldEvent::Reply(id, reply, stale)) => self.answered(id, reply, &stale),
+            Some(WorldEvent::ActiveFaults) => self.fault_step(),
+            Some(WorldEvent::Strike(nodes)) => self.strike(&nodes),
+            Some(WorldEvent::Start(node)) => self.start_node(node),
+            Some(WorldEvent::Resume(node)) => {
                 self.resume(node);
                 Ok(())
             }
-            Some(Happening::Heal(cut)) => {
+            Some(WorldEvent::Heal(cut)) => {
                 self.heal_cut(cut);
                 Ok(())
             }
-            Some(Happening::Network(event)) => {
+            Some(WorldEvent::Network(event)) => {
                 self.network_step(event);
                 Ok(())
             }
@@ -346,7 +346,7 @@ impl World {
         if let Some(host) = turned.and_then(|shard| self.nodes[node].hosts.get(shard)) {
             let disk = self.nodes[node].disks;
             self.watch.look(node, disk, &host.shard, self.queue.now_us())?;
-            self.settle_promises(false)?;
+            self.resolve_early_acks(false)?;
         }
         for item in told {
             match item {
@@ -358,7 +358,7 @@ impl World {
                     self.repeat_old_reports(node, &out);
                     self.send_peer(node, shard, out);
                 }
-                Told::Came(coming) => self.request_came(node, coming)?,
+                Told::Came(coming) => self.authorize_request(node, coming)?,
                 Told::Died(why) => return self.node_died(node, &why),
             }
         }
@@ -387,13 +387,13 @@ impl World {
             Some(Planted::AnsweredTwice) if id.is_multiple_of(97) => {
                 if let Reply::Produce(outcomes) = &reply {
                     let again = Reply::Produce(outcomes.clone());
-                    self.queue.after(900, Happening::Reply(id, again, stale.clone()));
+                    self.queue.after(900, WorldEvent::Reply(id, again, stale.clone()));
                 }
             }
             _ => {}
         }
         let delay_us = self.rng.random_range(10..400);
-        self.queue.after(delay_us, Happening::Reply(id, reply, stale));
+        self.queue.after(delay_us, WorldEvent::Reply(id, reply, stale));
     }
 
     /// Returns the Raft groups among `groups` that another node leads in a newer term, each with the time of

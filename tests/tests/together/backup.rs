@@ -71,7 +71,7 @@ fn stop(nodes: &mut [Process]) {
 
 #[test]
 fn backups_are_taken_and_restored_as_the_page_shows() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
     let machine = Machine(paths::scratch("backup"));
     let blocks = Page::at("core/docs/backup.md").commands();

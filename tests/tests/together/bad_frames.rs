@@ -156,7 +156,7 @@ fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
 /// field may start.
 #[test]
 fn hostile_lengths_in_every_api() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut witness = Witness::start("lengths");
     let fills: [&[u8]; 5] = [
         &[0x7f, 0xff, 0xff, 0xff],                   // INT_MAX

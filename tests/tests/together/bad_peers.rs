@@ -49,7 +49,7 @@ fn wait_for_line(broker: &Broker, text: &str) -> String {
 
 #[test]
 fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("bad-peers");
     for expected in ["belongs to cluster", "conflicts with an open connection", "was dialled"] {
         cluster.expect_in_log(expected);
@@ -108,7 +108,7 @@ fn nodes_that_do_not_belong_are_refused_with_one_line_each() {
 
 #[test]
 fn garbage_on_the_raft_port_does_not_affect_the_cluster() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let cluster = Cluster::start("bad-raft-bytes");
     let address = cluster.raft_address(1);
     let mut random = SmallRng::seed_from_u64(11);
@@ -146,7 +146,7 @@ fn garbage_on_the_raft_port_does_not_affect_the_cluster() {
 
 #[test]
 fn nodes_with_different_peer_lists_log_it_and_form_no_cluster() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let ports = [free_port(), free_port()];
     let raft = |node: usize| format!("127.0.0.1:{}", ports[node - 1]);
     let nowhere = || format!("127.0.0.1:{}", free_port());
@@ -167,7 +167,7 @@ fn nodes_with_different_peer_lists_log_it_and_form_no_cluster() {
 
 #[test]
 fn node_does_not_start_with_another_nodes_data_or_port() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let raft_port = free_port();
     let mut first = Broker::prepare("owner", outsider_options(1, raft_port, &[]));
     first.restart();

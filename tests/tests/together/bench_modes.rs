@@ -8,7 +8,7 @@ use chronik_tests::topics::create;
 
 #[test]
 fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     // Delay the first rebalance until both members have joined. Otherwise the second member would receive
     // records that the first had already read but not committed.
     let options = Options::default().kafka("group.initial.rebalance.delay.ms", "3000");
@@ -32,7 +32,7 @@ fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
 
 #[test]
 fn topics_are_created_and_deleted_or_kept() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("bench-modes-topics");
     let count = || broker.connect().metadata_all().expect("a response").topics.len();
     for client in ["librdkafka", "native"] {
@@ -51,7 +51,7 @@ fn topics_are_created_and_deleted_or_kept() {
 
 #[test]
 fn topic_is_created_from_the_flags_and_deleted_afterwards() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("bench-modes-topic");
     let kept = bench(&broker, "-t kept -p 5 -r 1 -c 8 -s 100 -n 100 -d 60s -w 0s").succeeded();
     assert_eq!(kept.number("partitions"), 5);
@@ -67,7 +67,7 @@ fn topic_is_created_from_the_flags_and_deleted_afterwards() {
 /// consume at the same time.
 #[test]
 fn both_clients_send_and_receive_at_once() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker_with("bench-modes-both", 3, &["round", "follow", "behind"]);
     for client in ["librdkafka", "native"] {
         let with = format!("--client {client} -p 3 -c 64 --clients 2 -s 200 --validate");

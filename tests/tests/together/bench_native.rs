@@ -34,7 +34,7 @@ fn next_offset(broker: &Broker, topic: &str) -> i64 {
 
 #[test]
 fn topic_configs_are_set_on_a_new_topic_and_checked_on_an_existing_one() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("bench-topic-config");
     for client in ["librdkafka", "native"] {
         let run =
@@ -58,7 +58,7 @@ fn topic_configs_are_set_on_a_new_topic_and_checked_on_an_existing_one() {
 
 #[test]
 fn every_acks_level_delivers_all_messages() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-acks", 3, &["acks1", "acksall", "acks-1", "acks0"]);
     for acks in ["1", "all", "-1"] {
         let line = format!(
@@ -78,7 +78,7 @@ fn every_acks_level_delivers_all_messages() {
 
 #[test]
 fn each_client_reads_what_the_other_wrote() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("bench-native-cross");
     for (writer, reader) in [("native", "librdkafka"), ("librdkafka", "native"), ("native", "native")] {
         for keys in ["", "--key-pattern random"] {
@@ -102,7 +102,7 @@ fn each_client_reads_what_the_other_wrote() {
 
 #[test]
 fn keyless_messages_reach_every_partition_and_a_fixed_key_reaches_one() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-partitions", 4, &["keyless", "fixed"]);
     bench(&broker, "--client native -t keyless -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s").succeeded();
     bench(&broker, "--client native -t fixed -p 4 -c 32 -s 50 -n 4000 -d 60s -w 0s --key-pattern fixed")
@@ -120,7 +120,7 @@ fn keyless_messages_reach_every_partition_and_a_fixed_key_reaches_one() {
 
 #[test]
 fn batches_respect_batch_size_and_linger() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-batches", 1, &["sized"]);
     let line =
         "--client native -t sized -p 1 -c 64 -s 100 -n 2000 -d 60s -w 0s --batch-size 2000 --linger-ms 100";
@@ -142,7 +142,7 @@ fn batches_respect_batch_size_and_linger() {
 
 #[test]
 fn rate_limit_sends_every_scheduled_message() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-rate", 2, &["rated"]);
     let line =
         "--client native -t rated -p 2 -c 500 --clients 2 -s 60 -d 2s -w 0s --rate-limit 2000 --validate";
@@ -153,7 +153,7 @@ fn rate_limit_sends_every_scheduled_message() {
 
 #[test]
 fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("bench-native-kill");
     create(&mut broker.connect(), "killed", 1, &[]);
     let directory = tempfile::tempdir().expect("a directory");
@@ -183,7 +183,7 @@ fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
 /// The partition leaders are spread over three nodes, one of which is killed and restarted.
 #[test]
 fn leaders_may_move_under_load() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("bench-native-cluster");
     create_replicated(&mut cluster.connect(1), "moved", 6, &[]);
     let killed = cluster.leader("moved", 0);
@@ -224,7 +224,7 @@ fn native_client_works_with_apache_kafka() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let kafka = ReferenceKafka::start(&[]);
     let run = |line: &str| {
         let directory = tempfile::tempdir().expect("a directory");
@@ -261,7 +261,7 @@ fn stored(connection: &mut Connection, topic: &str, partitions: i32) -> i64 {
 
 #[test]
 fn unacknowledged_messages_time_out_with_a_reason() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("bench-native-timeout");
     create(&mut broker.connect(), "late", 1, &[]);
     let directory = tempfile::tempdir().expect("a directory");
@@ -278,7 +278,7 @@ fn unacknowledged_messages_time_out_with_a_reason() {
 
 #[test]
 fn rejected_messages_report_the_brokers_error() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("bench-native-refusal");
     create(&mut broker.connect(), "small", 1, &[("max.message.bytes", "1000")]);
     let run = bench(&broker, "--client native -t small -c 4 -s 2000 -n 20 -d 60s -w 0s");
@@ -290,7 +290,7 @@ fn rejected_messages_report_the_brokers_error() {
 
 #[test]
 fn a_compressed_topic_is_refused_in_one_line() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-compressed", 1, &["packed"]);
     bench(&broker, "-t packed -c 16 -s 200 -n 100 -d 60s -w 0s --compression lz4 --payload-pattern zeros")
         .succeeded();
@@ -307,7 +307,7 @@ fn a_compressed_topic_is_refused_in_one_line() {
 
 #[test]
 fn metadata_mode_repeats_metadata_requests() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker_with("bench-native-metadata", 3, &["listed"]);
     for client in ["native --clients 2", "librdkafka"] {
         let line = format!("--client {client} -m metadata -t listed -p 3 -c 9 -n 600 -d 60s -w 0s");

@@ -120,7 +120,7 @@ fn chromium_draws_every_chart_of_a_report() {
     if !Toolchain::Chromium.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("bench-report");
     let mut broker = Broker::start("bench-report-broker");
 
@@ -157,7 +157,7 @@ fn an_error_of_a_script_is_recorded_in_the_page() {
     if !Toolchain::Chromium.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("bench-report");
     let mut broker = Broker::start("bench-report-broker");
     let run = bench(&mut broker, directory.path(), "broken", &["-d", "1s", "-w", "0s"]);

@@ -23,7 +23,7 @@ fn bench(directory: &Path, arguments: &str) -> Value {
 
 #[test]
 fn every_native_client_mode_works_with_a_secured_node() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("bench-secured");
     let (secured, port) = (directory.path().join("secured"), free_port());
     let address = |port| format!("localhost:{port}");

@@ -52,7 +52,7 @@ fn kafka_dump_log_reads_our_files() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("dump-log");
     // The groups scenario writes records from idempotent producers and commits offsets.
     run("groups", java().arg("groups").arg(broker.address()));
@@ -86,7 +86,7 @@ fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("dump-rolled");
     let mut connection = broker.connect();
     create(&mut connection, "rolled", 1, &[("segment.bytes", "1048576")]);

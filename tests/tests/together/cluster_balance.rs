@@ -16,7 +16,7 @@ fn leaders(cluster: &Cluster) -> Vec<Vec<u64>> {
 
 #[test]
 fn every_shard_leads_its_share() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     // Use different shard counts, so that the controller has to know each node's count.
     let mut cluster = Cluster::start_with("balance", Options::default().shards(&[3, 2, 3]));
     cluster.command("topic create wide --partitions 18");
@@ -40,7 +40,7 @@ fn every_shard_leads_its_share() {
 
 #[test]
 fn rebalance_repairs_leaders_that_share_a_shard() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("rebalance", Options::default().shards(&[3, 3, 3]));
     cluster.command("topic create wide --partitions 9");
     // Assign leaders as earlier versions did, where the Raft group id determined both the node and the shard.

@@ -15,7 +15,7 @@ fn replicas(cluster: &mut Cluster, topic: &str) -> (Vec<i32>, usize) {
 
 #[test]
 fn a_drained_node_gets_no_partitions_until_it_is_added_again() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options { settings: Vec::new(), ..Options::default() };
     let mut cluster = Cluster::start_with("drained", options.shards(&[1, 1, 1]));
     // A node that has no replicas because a replication factor was lowered does not count as drained.
@@ -40,7 +40,7 @@ fn a_drained_node_gets_no_partitions_until_it_is_added_again() {
 
 #[test]
 fn health_warns_of_few_replicas_and_of_node_files_that_disagree() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::prepare("warnings", Options::default().shards(&[1, 1, 1]));
     cluster.set_more(2, "[kafka.log]\nretention.ms = 5000\n");
     cluster.start_all();

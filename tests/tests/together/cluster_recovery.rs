@@ -28,7 +28,7 @@ fn assert_whole(cluster: &mut Cluster) {
 
 #[test]
 fn all_nodes_return_at_new_addresses() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = filled("new-addresses");
     let old = cluster.raft_address(2);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
@@ -48,7 +48,7 @@ fn all_nodes_return_at_new_addresses() {
 /// the previous node is ready.
 #[test]
 fn rolling_restart_gated_on_readiness_loses_nothing_on_empty_disks() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = filled("rollout");
     // Node 3 is wiped a second time. It then starts from a metadata image that still has the other nodes' old
     // directory ids.

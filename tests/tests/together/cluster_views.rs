@@ -22,19 +22,19 @@ const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn every_node_reports_all_nodes_and_the_current_leaders() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("views");
     create_replicated(&mut cluster.connect(2), TOPIC, PARTITIONS, &[]);
-    each_alone_names_all(&mut cluster);
+    check_each_node_lists_all(&mut cluster);
     leaders_are_real(&mut cluster);
     a_change_is_known_everywhere(&mut cluster);
-    a_node_that_comes_back_knows_what_was_made_without_it(&mut cluster);
+    check_restarted_node_lists_new_topics(&mut cluster);
     with_the_majority_gone(&mut cluster);
     leaders_are_spread(&mut cluster);
 }
 
 /// A client that knows one address finds all three nodes, and gets the same metadata from each.
-fn each_alone_names_all(cluster: &mut Cluster) {
+fn check_each_node_lists_all(cluster: &mut Cluster) {
     cluster.wait_led(TOPIC, CHANGE_TIMEOUT);
     let expected: BTreeMap<i32, String> =
         cluster.ids().into_iter().map(|id| (id, cluster.address(id))).collect();
@@ -118,7 +118,7 @@ fn a_change_is_known_everywhere(cluster: &mut Cluster) {
 }
 
 /// A node that was down when topics were created lists them soon after it starts.
-fn a_node_that_comes_back_knows_what_was_made_without_it(cluster: &mut Cluster) {
+fn check_restarted_node_lists_new_topics(cluster: &mut Cluster) {
     cluster.kill(3);
     for n in 0..20 {
         let code = create_replicated_code(&mut cluster.connect(1), &format!("meanwhile-{n}"), 1, 3, &[]);

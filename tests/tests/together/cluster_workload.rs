@@ -14,7 +14,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn single_node_history_has_no_anomalies_across_kills() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut options = Options::default().shards(&[2]);
     options.settings.clear();
     let mut cluster = Cluster::start_with("workload-one", options);
@@ -36,7 +36,7 @@ fn single_node_history_has_no_anomalies_across_kills() {
 #[test]
 #[ignore = "takes a minute, and Apache Kafka is not the system under test"]
 fn on_demand_apache_kafka_history_has_no_anomalies_across_kills() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut kafka = ReferenceKafka::start_three(&[]);
     create_replicated(&mut Connection::open(&kafka.address()), "load", 3, &[]);
     let load = Load::start(&workload::Options::usual(&kafka.addresses().join(","), "load", 3));

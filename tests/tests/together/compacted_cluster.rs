@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The topic name, which the client programs also use.
 pub(super) const TOPIC: &str = "compacted";
 const KEYS: u64 = 300;
-const RECORDS_A_BATCH: u64 = 20;
+const RECORDS_PER_BATCH: u64 = 20;
 /// Pause after each batch, which keeps the segments small.
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -30,7 +30,7 @@ fn write(addresses: &[String], stop: &AtomicBool) -> (Newest, u64) {
     let (mut newest, mut number) = (Newest::new(), 0_u64);
     while !stop.load(Ordering::Relaxed) {
         let mut batch = BatchBuilder::new();
-        for _ in 0..RECORDS_A_BATCH {
+        for _ in 0..RECORDS_PER_BATCH {
             number += 1;
             let key = format!("key-{}", number * 7_919 % KEYS).into_bytes();
             let value = (number % 5 != 0).then(|| number.to_string().into_bytes());
@@ -76,7 +76,7 @@ pub(super) fn read_replica(connection: &mut Connection) -> (Newest, u64) {
 
 #[test]
 fn every_replica_keeps_the_latest_value_of_each_key_across_kills() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options::default().kafka("log.cleaner.backoff.ms", "100");
     let mut cluster = Cluster::start_with("compacted", options);
     let configs = [

@@ -48,7 +48,7 @@ fn fill(broker: &Broker) {
 #[test]
 #[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_reads_a_compacted_topic_to_its_end() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options::default().kafka("log.cleaner.backoff.ms", "100");
     let mut broker = Broker::start_with("compaction", options);
     fill(&broker);

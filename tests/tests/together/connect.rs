@@ -92,7 +92,7 @@ fn connect_keeps_its_connectors_and_positions() {
     if !Toolchain::Java.ready() || !Toolchain::Kcat.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start_with("connect", Options::default().kafka("log.cleaner.backoff.ms", "100"));
     let directory = paths::scratch("connect-worker");
     let (from, to) = (directory.path().join("from.txt"), directory.path().join("to.txt"));

@@ -31,7 +31,7 @@ const PACE: Duration = Duration::from_millis(5);
 /// decides to move a connection.
 const BATCHES: i32 = 150;
 /// Number of batches that a producer keeps in flight, the most that clients allow for an idempotent producer.
-const UNDER_WAY: usize = 5;
+const IN_FLIGHT: usize = 5;
 /// Number of fetches per consumer. It exceeds the number of requests that the broker observes before it
 /// decides to move a connection.
 const FETCHES: i32 = 100;
@@ -123,7 +123,7 @@ fn producers_keep_order_acks_and_sequences() {
                 under_way.push_back(connection.produce_send(TOPIC, 0, batch).expect("sent"));
                 sent += 1;
                 pause_of_one_of(CONNECTIONS);
-                if under_way.len() == UNDER_WAY {
+                if under_way.len() == IN_FLIGHT {
                     let header = under_way.pop_front().expect("a request is in flight");
                     take(&mut connection, header);
                 }

@@ -502,7 +502,7 @@ fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
 #[ignore = "needs Java, Python, Go, Node and kcat: run tests/run-ignored"]
 fn every_client_reads_every_kind_of_log() {
     let clients: Vec<Client> = CLIENTS.into_iter().filter(|client| client.toolchain.ready()).collect();
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let cluster = Cluster::start_with("every-log", Options::default().kafka("log.cleaner.backoff.ms", "100"));
     // Followers serve a client that reports a rack, so every replica can be checked.
     let mut nodes = Nodes(cluster.ids().into_iter().map(|id| cluster.connect(id).in_rack("any")).collect());

@@ -23,9 +23,9 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
 #[test]
 fn a_leader_is_known_from_the_start_and_later_on() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let seconds = number("CHRONIK_SOAK_SECONDS").unwrap_or(15);
-    nothing_is_placed_before_all_are_registered();
+    check_no_topics_before_all_register();
     let mut cluster = Cluster::start("report-000");
     for id in cluster.ids() {
         serves(&mut cluster, id, &format!("at-start-{id}"));
@@ -64,7 +64,7 @@ fn is_led(view: &View) -> bool {
 }
 
 /// Checks that no topic can be created while only one or two of the three nodes have started.
-fn nothing_is_placed_before_all_are_registered() {
+fn check_no_topics_before_all_register() {
     let mut cluster = Cluster::prepare("report-000-alone", Options::default());
     for id in [1, 2] {
         cluster.spawn(id);

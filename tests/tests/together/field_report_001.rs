@@ -20,7 +20,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 #[test]
 #[ignore = "needs Python: run tests/run-ignored"]
 fn metadata_names_the_leader_that_raft_elected() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("report-001", Options::default().fixed_leaders());
     create_replicated(&mut cluster.connect(1), TOPIC, 3, &[]);
     let mut produced = [0_usize; 3];
@@ -32,7 +32,7 @@ fn metadata_names_the_leader_that_raft_elected() {
         cluster.kill(victim);
         cluster.wait_led(TOPIC, SETTLE_TIMEOUT);
         produce_everywhere(&mut cluster, &mut produced);
-        not_first += led_by_another_than_the_first(&cluster);
+        not_first += count_non_preferred_leaders(&cluster);
         cluster.restart(victim);
         produce_everywhere(&mut cluster, &mut produced);
         cluster.wait_formed(FORM_TIMEOUT);
@@ -62,7 +62,7 @@ fn metadata_names_the_leader_that_raft_elected() {
     ));
 }
 
-fn led_by_another_than_the_first(cluster: &Cluster) -> usize {
+fn count_non_preferred_leaders(cluster: &Cluster) -> usize {
     let view = cluster.view(cluster.running()[0]).expect("a response");
     view.topics[TOPIC].values().filter(|at| at.replicas.first() != Some(&at.leader)).count()
 }

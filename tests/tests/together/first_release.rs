@@ -82,7 +82,7 @@ fn committed(connection: &mut Connection) -> Vec<i64> {
 
 #[test]
 fn first_release_data_opens_intact_and_stays_usable() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("first-release");
     let mut broker = stored::open(COMMIT, directory.path());
     for sequence in [IDEMPOTENT, IDEMPOTENT + 1] {

@@ -31,7 +31,7 @@ fn consumers_migrate_from_classic_and_back_with_a_coordinator_kill_after_each_st
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
     let mut cluster = Cluster::start_with("groups-migration", options.fixed_leaders());
     let (order, mut command, mut kills) = (cluster.directory().join("kill"), java(), 0);
@@ -65,7 +65,7 @@ fn streams() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let (subject, state) = (Subject::start("streams-groups"), paths::scratch("streams-state"));
     run("streams-groups", java().args(["streams-groups", &subject.address()]).arg(state.path()));
 }
@@ -76,7 +76,7 @@ fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
     if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster =
         Cluster::start_with("groups-rolling", Options::default().quick_groups().shards(&[2, 1, 2]));
     create_replicated(&mut cluster.connect(1), "numbers", 6, &[]);
@@ -89,7 +89,7 @@ fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
     let _clients: Vec<Process> =
         CLIENTS.into_iter().zip([java(), python("members.py"), go()]).map(start).collect();
     let mut sent = 0;
-    all_read_on(&mut cluster, &mut sent);
+    assert_all_consume(&mut cluster, &mut sent);
     let members = consumers(&cluster);
     for (id, is_killed) in [(1, false), (2, false), (3, false), (1, true), (2, true), (3, true)] {
         if is_killed {
@@ -99,7 +99,7 @@ fn three_clients_in_the_same_groups_keep_consuming_while_nodes_restart() {
         }
         cluster.restart(id);
         cluster.wait_healthy(FORM_TIMEOUT);
-        all_read_on(&mut cluster, &mut sent);
+        assert_all_consume(&mut cluster, &mut sent);
     }
     assert_eq!(consumers(&cluster), members, "the restarts must not change any member or member epoch");
 }
@@ -118,7 +118,7 @@ fn read(cluster: &Cluster, client: &str, group: &str) -> Vec<i32> {
 
 /// Produces numbers until each client has received some in each group, then waits until both groups have
 /// received all of them.
-fn all_read_on(cluster: &mut Cluster, sent: &mut i32) {
+fn assert_all_consume(cluster: &mut Cluster, sent: &mut i32) {
     let first = *sent;
     let each_reads = soon(TIMEOUT, || {
         cluster.produce("numbers", *sent % 6, &[&sent.to_string()]);

@@ -115,7 +115,7 @@ fn shows(cluster: &mut Cluster, known: &[i32]) {
 
 #[test]
 fn lag_includes_remote_partitions_and_is_unknown_while_one_is_down() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options =
         CONFIGS.iter().fold(Options::default(), |options, (name, value)| options.kafka(name, value));
     let mut cluster = Cluster::start_with("group-lag", options.shards(&[2, 2, 2]).fixed_leaders());

@@ -17,7 +17,9 @@ use chronik_net::codec::modern::{
     Subtopology, Topology, UserEndpoint,
 };
 use chronik_tests::broker::{Broker, Options, server_binary};
-use chronik_tests::groups::{ACCEPT, FROM_START, Sharer, about, begin_sharing, joining, topic_id};
+use chronik_tests::groups::{
+    ACCEPT, FROM_START, ShareTestMember, about, init_share_group, joining, topic_id,
+};
 use chronik_tests::process::eventually;
 use chronik_tests::process::soon;
 use chronik_tests::program::run;
@@ -200,7 +202,7 @@ fn kafka_and_chronik_load_each_others_group_records() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut kafka = ReferenceKafka::start(&CONFIGS);
     // This is the only client id that Kafka allows to write to its internal topics.
     let mut connection = Connection::open(&kafka.address()).named("__admin_client");
@@ -239,15 +241,15 @@ fn kafka_dump_log_prints_every_record() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("group-records");
     let mut connection = broker.connect();
     make_topics(&mut connection);
     make_groups("dumped", |request| connection.ask_modern(request));
     connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
     alter_group(&mut connection, "t", &[FROM_START]);
-    begin_sharing(&[broker.address()], "t", "t", 4);
-    let mut member = Sharer::new(&broker.address(), "t", "one");
+    init_share_group(&[broker.address()], "t", "t", 4);
+    let mut member = ShareTestMember::new(&broker.address(), "t", "one");
     assert_eq!((member.take(8), member.say(&[(0, 1, ACCEPT), (3, 5, ACCEPT)])), (vec![(0, 7, 1)], 0));
     // Records reach the partition files some time after the WAL, and a stop does not wait for that.
     let files = |topic| all_files(&broker.data_dir().join("data"), topic, ".log");
@@ -284,7 +286,7 @@ fn kafka_dump_log_prints_every_record() {
 
 #[test]
 fn streams_application_without_create_permission_gets_an_error_status() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options::default()
         .kafka("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
     let broker = Broker::start_with("group-rights", options.kafka("allow.everyone.if.no.acl.found", "true"));

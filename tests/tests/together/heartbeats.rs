@@ -37,7 +37,7 @@ fn counts(broker: &Broker) -> [u64; 2] {
 }
 
 /// Waits until six consecutive heartbeats are handled on the fast path.
-fn come_to_rest(broker: &Broker, whose: &str, mut meanwhile: impl FnMut()) {
+fn wait_for_fast_path(broker: &Broker, whose: &str, mut meanwhile: impl FnMut()) {
     let mut since = counts(broker);
     eventually(&format!("the heartbeats of {whose} take the fast path"), TIMEOUT, || {
         meanwhile();
@@ -65,27 +65,27 @@ fn real_clients_reach_the_heartbeat_fast_path_in_consumer_and_share_groups() {
     if ![Toolchain::Java, Toolchain::Python, Toolchain::Go].iter().all(|toolchain| toolchain.ready()) {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     for (name, mut program) in [("java", java()), ("librdkafka", python("members.py")), ("franz-go", go())] {
         let (broker, logs) =
             (start("heartbeats-clients", Options::default().shards(1)), paths::scratch(name));
         program.args(["members", &broker.address(), "numbers"]);
         let _client =
             Process::start(name, &mut program, &logs.path().join(name)).expect("the program starts");
-        come_to_rest(&broker, name, || ());
+        wait_for_fast_path(&broker, name, || ());
     }
 }
 
 #[test]
 fn heartbeat_fast_path_is_reached_from_either_shard_and_still_checks_acls() {
-    let options = acls::OPEN_WITHOUT_RULES
+    let options = acls::OPEN_WITHOUT_ACLS
         .iter()
         .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
         .shards(2);
     let broker = start("heartbeats-moves", options);
     let mut members = ["a", "b"].map(|id| (broker.connect(), joining("g", id, "numbers")));
     let mut send_all = || members.each_mut().map(|(connection, beat)| send(connection, beat));
-    come_to_rest(&broker, "both", || _ = send_all());
+    wait_for_fast_path(&broker, "both", || _ = send_all());
     let rule = acls::rule(ResourceType::Group, "g", "ANONYMOUS", Operation::Read, Permission::Deny);
     acls::create(&mut broker.connect(), &[rule]).expect("the ACL is created");
     assert_eq!(send_all(), [30; 2]);

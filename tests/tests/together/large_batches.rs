@@ -52,7 +52,7 @@ fn metric(broker: &Broker, name: &str) -> f64 {
 
 #[test]
 fn large_batches_are_written_once_and_outlive_a_kill() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start_with("large-batches", Options::default().shards(1));
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &[]);
@@ -79,7 +79,7 @@ fn large_batches_are_written_once_and_outlive_a_kill() {
 
 #[test]
 fn stored_directory_with_directly_written_batches_opens_intact() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-places");
     let broker = stored::open(COMMIT, directory.path());
     check(&broker, "placed", 12);

@@ -46,7 +46,7 @@ fn check(connection: &mut Connection, values: &[&[u8]]) {
 
 #[test]
 fn one_node_keeps_records_as_large_as_a_request() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("large-records");
     let mut connection = broker.connect();
     create(&mut connection, TOPIC, 1, &ALLOWED);
@@ -68,7 +68,7 @@ fn one_node_keeps_records_as_large_as_a_request() {
 /// A follower that was down catches up, after which it has the same records as the other replicas.
 #[test]
 fn three_nodes_keep_records_as_large_as_a_request() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("large-replicated");
     create_replicated(&mut cluster.connect(1), TOPIC, 1, &ALLOWED);
     let leader = cluster.leader(TOPIC, 0);

@@ -36,7 +36,7 @@ fn a_million_lines_through_kcat() {
     if !Toolchain::Kcat.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let subject = Subject::start("kcat");
     let directory = paths::scratch("kcat-lines");
     let (input, output) = (directory.path().join("lines.txt"), directory.path().join("read.txt"));
@@ -66,7 +66,7 @@ fn a_million_lines_through_confluent_kafka() {
     if !Toolchain::Python.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let subject = Subject::start("million");
     let directory = paths::scratch("million");
     let input = directory.path().join("lines.txt");

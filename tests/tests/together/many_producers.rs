@@ -32,7 +32,7 @@ fn send(broker: &Broker, producers: &[i64]) {
 
 #[test]
 fn a_retry_is_stored_once_among_very_many_producers() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let count = number::<i64>("CHRONIK_TEST_PRODUCERS").unwrap_or(25_000);
     let mut broker = Broker::start("many-producers");
     send(&broker, &(0..count).collect::<Vec<_>>());

@@ -46,7 +46,7 @@ fn a_copy_has_each_record_once() {
     if !Toolchain::Java.ready() || !Toolchain::Kcat.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let (from, to) = (Broker::start("mirrored"), Broker::start("mirror"));
     let directory = paths::scratch("mirror-maker");
     let mut connection = from.connect();

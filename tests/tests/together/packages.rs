@@ -42,7 +42,7 @@ fn every_build_has_one_set_of_features() {
 
 /// Runs the main use case with the binaries in `programs`: starts a node, creates a topic, and produces and
 /// consumes a thousand records.
-fn the_main_job(programs: &Path, config: &Path) {
+fn produce_and_consume(programs: &Path, config: &Path) {
     let directory = paths::scratch("packages-job");
     let log = directory.path().join("server.log");
     let server = programs.join("chronik-server");
@@ -77,7 +77,7 @@ fn the_main_job(programs: &Path, config: &Path) {
 #[test]
 #[ignore = "needs dpkg: run tests/run-ignored"]
 fn packages_work_outside_the_checkout() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("packages");
     let (built, out) = (directory.path().join("built"), directory.path().join("out"));
     std::fs::create_dir(&built).expect("the directory can be created");
@@ -103,7 +103,7 @@ fn packages_work_outside_the_checkout() {
         unit.contains("ExecStart=/usr/bin/chronik-server start --config /etc/chronik/node.toml"),
         "{unit}"
     );
-    the_main_job(&root.join("usr/bin"), &root.join("etc/chronik/node.toml"));
+    produce_and_consume(&root.join("usr/bin"), &root.join("etc/chronik/node.toml"));
 
     let anywhere = directory.path().join("anywhere");
     std::fs::create_dir(&anywhere).expect("the directory can be created");
@@ -111,7 +111,7 @@ fn packages_work_outside_the_checkout() {
         "tar",
         Command::new("tar").arg("-xzf").arg(tarball).arg("--strip-components=1").current_dir(&anywhere),
     );
-    the_main_job(&anywhere.join("bin"), &anywhere.join("node.toml"));
+    produce_and_consume(&anywhere.join("bin"), &anywhere.join("node.toml"));
     let version =
         run("chronik-bench", Command::new(anywhere.join("bin/chronik-bench")).env_clear().arg("--version"));
     assert!(version.starts_with("chronik-bench "), "{version}");

@@ -11,7 +11,7 @@ const BATCHES: i32 = 100;
 
 #[test]
 fn a_replicated_batch_needs_no_message_between_shards() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster =
         Cluster::start_with("peer-shards", Options::default().shards(&[8, 8, 8]).fixed_leaders());
     create_replicated(&mut cluster.connect(1), "spread", PARTITIONS, &[]);

@@ -50,7 +50,7 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     if !Toolchain::Kcat.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("readme");
     let log = directory.path().join("server.log");
@@ -92,7 +92,7 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
 
 #[test]
 fn three_nodes_start_and_are_inspected_as_the_page_shows() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("readme-three");
     let blocks = Page::at("core/docs/operations.md").commands();

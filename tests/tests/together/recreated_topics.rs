@@ -34,7 +34,7 @@ fn add_partition(writer: &mut Writer) {
 
 #[test]
 fn a_record_in_the_new_topic_gets_the_marker_of_its_transaction() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("recreated-in-transaction");
     create(&mut broker.connect(), "orders", 1, &[]);
     for (version, commits, restarts) in
@@ -69,7 +69,7 @@ fn a_record_in_the_new_topic_gets_the_marker_of_its_transaction() {
 
 #[test]
 fn an_offset_of_the_old_topic_is_not_committed_for_the_new_one() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("recreated-under-offsets");
     create(&mut broker.connect(), "orders", 1, &[]);
     create(&mut broker.connect(), "other", 1, &[]);

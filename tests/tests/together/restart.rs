@@ -51,7 +51,7 @@ fn first_metadata_response_of_a_new_node_lists_that_node() {
 /// On SIGTERM and SIGINT the broker exits promptly and successfully, and loses nothing.
 #[test]
 fn signals_stop_the_broker_quickly_and_lose_nothing() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     for (signal, name) in [(libc::SIGTERM, "sigterm"), (libc::SIGINT, "sigint")] {
         let mut broker = Broker::start(name);
         produce(&broker, "kept", 0..100);
@@ -80,7 +80,7 @@ fn signals_stop_the_broker_quickly_and_lose_nothing() {
 /// Field report 002 on one node: a restart with existing topics works without manual steps.
 #[test]
 fn topics_survive_many_restarts() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("restarts");
     for round in 0..5 {
         for topic in TOPICS {
@@ -106,7 +106,7 @@ fn topics_survive_many_restarts() {
 /// Rule 20: changing the number of shards preserves every record, after both clean stops and kills.
 #[test]
 fn another_number_of_shards_keeps_every_record() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start_with("shards", Options::default().shards(1));
     let mut written = 0;
     for (step, shards) in [4, 2, 1, 3].into_iter().enumerate() {
@@ -129,7 +129,7 @@ fn another_number_of_shards_keeps_every_record() {
 /// If the broker is killed while changing its number of shards, it can still start from its data directory.
 #[test]
 fn a_kill_while_the_shards_change_is_harmless() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start_with("reshard-kill", Options::default().shards(1));
     for topic in TOPICS {
         produce(&broker, topic, 0..50);

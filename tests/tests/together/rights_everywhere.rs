@@ -21,7 +21,7 @@ use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 const ANY: i8 = 1;
 
 fn options() -> Options {
-    acls::OPEN_WITHOUT_RULES
+    acls::OPEN_WITHOUT_ACLS
         .iter()
         .fold(Options::default(), |options, (name, value)| options.kafka(name, value))
 }
@@ -47,7 +47,7 @@ fn listed(connection: &mut Connection) -> usize {
 
 #[test]
 fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("rights-everywhere", options());
     cluster.wait_healthy(FORM_TIMEOUT);
     let leader = cluster.connect(1).metadata_all().expect("a response").controller_id;
@@ -73,7 +73,7 @@ fn acl_change_is_listed_and_enforced_on_a_node_that_was_behind() {
 
 #[test]
 fn a_pattern_gives_a_member_the_topics_that_it_may_describe() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options { settings: Vec::new(), ..options().quick_groups().shards(&[2]) };
     let mut cluster = Cluster::start_with("rights-patterns", options);
     cluster.wait_healthy(FORM_TIMEOUT);

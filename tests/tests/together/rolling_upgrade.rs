@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use chronik_net::codec::modern::{ModernRequest, ModernResponse};
 use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
-use chronik_tests::groups::{FROM_START, Sharer, begin_sharing, joining};
+use chronik_tests::groups::{FROM_START, ShareTestMember, init_share_group, joining};
 use chronik_tests::process::eventually;
 use chronik_tests::topics::{alter_group, create_replicated, create_replicated_code};
 use chronik_tests::workload::{self, Load};
@@ -41,7 +41,7 @@ fn error_of_joining(cluster: &Cluster, node: i32) -> i16 {
 #[test]
 #[ignore = "needs the server of an older commit"]
 fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
     let newer = server_binary();
     let mut cluster = Cluster::prepare("rolling-upgrade", Options::default());
@@ -76,8 +76,8 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     });
     let addresses = [1, 2, 3].map(|node| cluster.address(node));
     alter_group(&mut cluster.connect(1), "load", &[FROM_START]);
-    begin_sharing(&addresses, "load", "load", 3);
+    init_share_group(&addresses, "load", "load", 3);
     let leader = cluster.leader("load", 0);
-    assert_eq!(Sharer::new(&cluster.address(leader), "load", "one").take(5), [(0, 4, 1)]);
+    assert_eq!(ShareTestMember::new(&cluster.address(leader), "load", "one").take(5), [(0, 4, 1)]);
     report(&format!("{:?}", load.finish(&addresses).assert_clean(1_800)));
 }

@@ -83,7 +83,7 @@ fn schemas_outlive_registry_and_broker() {
     if !Toolchain::Registry.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("schema-registry");
     let directory = paths::scratch("schema-registry-files");
     let registry = Registry::start(&broker, directory.path().join("first.log"));

@@ -9,7 +9,7 @@ use std::process::Command;
 use chronik_tests::broker::server_binary;
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::certificates::{Files, Time, issue};
-use chronik_tests::secured::{Listener, Options, Secured, WAYS, Way, password_in};
+use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, Secured, Way, password_in};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 use super::transactions::{MOVERS, Mover};
@@ -22,8 +22,9 @@ const PREFIXES: [&str; 7] = ["java-", "confluent", "aio", "kp", "go", "sarama", 
 #[test]
 #[ignore = "needs Java, Python, Go, Node and curl: run tests/run-ignored"]
 fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
-    let _machine = lock::beside_others();
-    let (mut cluster, certificate) = through_all("secured-clients", &Options::nodes(1).log("trace"), &WAYS);
+    let _machine = lock::machine_shared();
+    let (mut cluster, certificate) =
+        through_all("secured-clients", &Options::nodes(1).log("trace"), &CLIENT_SETUPS);
     no_secrets(&mut cluster, &certificate);
 }
 
@@ -31,7 +32,7 @@ fn every_client_authenticates_with_every_configuration_and_no_secret_leaks() {
 #[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_connects_to_three_nodes_through_every_listener() {
     let _machine = lock::alone();
-    through_all("secured-clients-three", &Options::nodes(3), &WAYS[2..]);
+    through_all("secured-clients-three", &Options::nodes(3), &CLIENT_SETUPS[2..]);
 }
 
 fn through_all(name: &str, options: &Options, ways: &[Way]) -> (Secured, Files) {

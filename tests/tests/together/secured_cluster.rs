@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
-use chronik_tests::secured::{Listener, Load, Options, RENEWING, Secured, certificates, command_as};
+use chronik_tests::secured::{Listener, Load, Options, REAUTHENTICATING, Secured, certificates, command_as};
 
 /// Time limit for a change to reach every node on a busy machine. It normally takes much less.
-const HEARD_TIMEOUT: Duration = Duration::from_secs(60);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Seconds per day. A renewed certificate is valid for a day, whereas one from `security init` is valid for
 /// years.
 const DAY_S: f64 = 24.0 * 60.0 * 60.0;
@@ -20,7 +20,7 @@ fn three_secured_nodes_restart_and_change_under_load() {
     let _machine = lock::alone();
     let mut cluster = Secured::start("secured-cluster", &Options::nodes(3));
     cluster.add_user(USER.0, USER.1);
-    let ready = RENEWING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
+    let ready = REAUTHENTICATING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
     let mut loads: Vec<Load> = ready
         .map(|(topic, _, program)| {
             cluster.done(&format!("topic create {topic} --partitions 1"));
@@ -38,7 +38,7 @@ fn three_secured_nodes_restart_and_change_under_load() {
     }
     new_certificates(&cluster);
     go_on("all nodes have new certificates");
-    rights_hold_everywhere(&cluster);
+    check_acls_on_every_node(&cluster);
     go_on("after users and ACLs were changed");
     loads.into_iter().for_each(|load| load.finish(&cluster));
 }
@@ -47,7 +47,7 @@ fn new_certificates(cluster: &Secured) {
     for id in cluster.ids() {
         certificates::renew(&cluster.files(), &cluster.files().join(format!("node-{id}")));
         cluster.signal(id, libc::SIGHUP);
-        eventually("the node shows its new certificate", HEARD_TIMEOUT, || {
+        eventually("the node shows its new certificate", PROPAGATION_TIMEOUT, || {
             let metrics = cluster.admin_page(id, "/metrics");
             let left =
                 metrics.lines().filter(|line| line.starts_with("chronik_certificate_remaining_seconds{"));
@@ -60,7 +60,7 @@ fn new_certificates(cluster: &Secured) {
 
 /// Checks that a user and an ACL that are created through one node take effect on every node, and that
 /// deleting the ACL does too.
-fn rights_hold_everywhere(cluster: &Secured) {
+fn check_acls_on_every_node(cluster: &Secured) {
     let properties = cluster.directory().join("reader.properties");
     cluster.done("topic create read --partitions 1");
     cluster.done(&format!("user add reader --generate --write-config {}", properties.display()));
@@ -75,7 +75,7 @@ fn rights_hold_everywhere(cluster: &Secured) {
     for (change, holds) in [("add", true), ("delete", false)] {
         cluster.done(&format!("acl {change} {right}"));
         for id in cluster.ids() {
-            eventually(&format!("acl {change} on node {id}"), HEARD_TIMEOUT, || sees(id) == holds);
+            eventually(&format!("acl {change} on node {id}"), PROPAGATION_TIMEOUT, || sees(id) == holds);
         }
     }
 }

@@ -19,7 +19,7 @@ const EDITORS: [fn(&str) -> Vec<u8>; 3] = [
 
 #[test]
 fn files_are_read_as_any_editor_saves_them() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Secured::start("saved-files", &Options::nodes(1));
     let home = cluster.directory().to_owned();
     let files = [cluster.files().join("node-1/node.toml"), cluster.admin_properties()];
@@ -49,7 +49,7 @@ fn files_are_read_as_any_editor_saves_them() {
 
 #[test]
 fn a_missing_acl_is_reported_as_such() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let cluster = Secured::start("missing-acl", &Options::nodes(1));
     let properties = cluster.directory().join("bob.properties");
     cluster.done(&format!("user add bob --generate --write-config {}", properties.display()));

@@ -16,7 +16,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn three_secured_nodes_start_as_the_page_shows() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");
     let directory = paths::scratch("secured-manual");
     let server = server_binary();

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use chronik_tests::lock;
-use chronik_tests::secured::{Load, Options, RENEWING, Secured};
+use chronik_tests::secured::{Load, Options, REAUTHENTICATING, Secured};
 
 /// SASL session lifetime in milliseconds. Clients re-authenticate slightly earlier.
 const LIFETIME: &str = "4000";
@@ -19,7 +19,7 @@ fn clients_reauthenticate_while_producing() {
     let options = Options::nodes(1).kafka("connections.max.reauth.ms", LIFETIME);
     let cluster = Secured::start("secured-renewal", &options);
     cluster.add_user(USER.0, USER.1);
-    let ready = RENEWING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
+    let ready = REAUTHENTICATING.into_iter().filter(|(_, toolchain, _)| toolchain.ready());
     let mut loads: Vec<Load> = ready
         .map(|(topic, _, program)| {
             cluster.done(&format!("topic create {topic} --partitions 1"));

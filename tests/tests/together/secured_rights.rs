@@ -20,7 +20,7 @@ fn every_api_is_refused_as_apache_kafka_refuses_it() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options =
         CONFIGS.iter().fold(Options::default(), |options, (name, value)| options.kafka(name, value));
     let (ours, kafka) = (Broker::start_with("secured-rights", options), ReferenceKafka::start(&CONFIGS));

@@ -48,7 +48,7 @@ fn a_plain_cluster_becomes_secured_under_load() {
             load.wait_progress(&format!("node {id} has links = {links}"), 100, PROGRESS_TIMEOUT);
         }
     }
-    comes_by_the_new_listener(&cluster, &files);
+    check_secured_listener(&cluster, &files);
     let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
     load.finish(&addresses).assert_clean(1000);
 }
@@ -72,7 +72,7 @@ fn secured(files: &Path, links: &str, port: u16) -> String {
 
 /// Creates the administrator through the plaintext listener, then lists the topic as that user through the
 /// secured listener.
-fn comes_by_the_new_listener(cluster: &Cluster, files: &Path) {
+fn check_secured_listener(cluster: &Cluster, files: &Path) {
     let properties = files.join("admin.properties");
     let password = files.join("password");
     std::fs::write(&password, password_in(&properties)).expect("the password can be written");

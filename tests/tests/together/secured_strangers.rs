@@ -47,7 +47,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 
 #[test]
 fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let cluster = Secured::start("secured-strangers", &Options::nodes(1));
     let clients = cluster.address(1, Listener::Clients);
     let mut silent: Vec<TcpStream> = (0..SILENT).map(|_| connect(&clients)).collect();
@@ -101,7 +101,7 @@ fn guess(address: &str, user: &str) -> Connection {
 
 #[test]
 fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let (broker, address) = with_passwords("secured-guesses", broker::Options::default());
     for user in ["alice", "nobody"] {
         let begun = Instant::now();
@@ -127,7 +127,7 @@ fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
 #[test]
 fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
     const LONGEST: i32 = 524_288;
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let (broker, address) = with_passwords("secured-frames", broker::Options::default());
     let announce = |length: i32| {
         let mut stream = connect(&address);
@@ -146,7 +146,7 @@ fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
 
 #[test]
 fn listener_connection_limit_does_not_affect_other_listeners() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = broker::Options::default().kafka("listener.name.in.max.connections", "2");
     let (broker, address) = with_passwords("secured-limit", options);
     let is_answered = |stream: &mut TcpStream| {

@@ -3,7 +3,7 @@
 
 use chronik_tests::broker::bench_binary;
 use chronik_tests::program::{java, run};
-use chronik_tests::secured::{Listener, Options, Secured, WAYS, command_as};
+use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, Secured, command_as};
 use chronik_tests::{lock, paths, toolchain::Toolchain};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
@@ -15,7 +15,7 @@ fn tokens_authenticate_clients_and_are_never_logged() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let provider = paths::scratch("token-provider");
     run("provider", java().arg("provider").arg(provider.path()));
     let options = Options { tokens: Some(provider.path().to_owned()), ..Options::nodes(3).log("debug") };
@@ -30,7 +30,7 @@ fn tokens_authenticate_clients_and_are_never_logged() {
     let mut command = java();
     command.args(["tokens", &cluster.bootstrap(Listener::Clients)]);
     command.arg(cluster.admin_properties()).arg(provider.path());
-    let said = run("tokens", WAYS[0].tell(&mut command, &cluster, ("nobody", "nothing"), None));
+    let said = run("tokens", CLIENT_SETUPS[0].tell(&mut command, &cluster, ("nobody", "nothing"), None));
 
     let login = said.lines().find(|line| line.starts_with("sasl.jaas.config=")).unwrap();
     let list_by = |login: &str| {
@@ -61,7 +61,7 @@ fn tokens_authenticate_clients_and_are_never_logged() {
 
 #[test]
 fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let provider = paths::scratch("long-token-provider");
     let write = |name: &str, text: &str| {
         let path = provider.path().join(name);

@@ -3,7 +3,7 @@
 
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::certificates::{Time, authority, issue};
-use chronik_tests::secured::{Listener, Options, Secured, WAYS};
+use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, Secured};
 use chronik_tests::{lock, toolchain::Toolchain};
 
 #[test]
@@ -12,7 +12,7 @@ fn kafka_tools_administer_the_node_and_untrusted_clients_are_rejected() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let cluster = Secured::start("secured-tools", &Options::nodes(1));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -40,5 +40,5 @@ fn refusals(cluster: &Secured) {
     }
     // The program has its own users to authenticate as. From these settings it takes only the CA certificate
     // to trust.
-    run("refusals", WAYS[0].tell(&mut command, cluster, ("nobody", "nothing"), None));
+    run("refusals", CLIENT_SETUPS[0].tell(&mut command, cluster, ("nobody", "nothing"), None));
 }

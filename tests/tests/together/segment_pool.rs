@@ -67,7 +67,7 @@ fn kafka_dump_log_shows_no_deleted_record_of_a_reused_file() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = with_deleted_topic(broker::Options::default());
     assert_eq!(http::metric(&broker.admin_address(), REUSED), 1.0);
     let segment = broker.first_segment("new", 0);
@@ -80,7 +80,7 @@ fn kafka_dump_log_shows_no_deleted_record_of_a_reused_file() {
 
 #[test]
 fn a_pool_of_size_zero_keeps_nothing() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = with_deleted_topic(broker::Options::default().argument("--segment-pool=0"));
     assert_eq!(http::metric(&broker.admin_address(), REUSED), 0.0);
     assert!(!broker.data_dir().join("data/segment.pool-delete").exists());
@@ -88,7 +88,7 @@ fn a_pool_of_size_zero_keeps_nothing() {
 
 #[test]
 fn reused_files_survive_kills_and_are_read_on_every_runtime() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("segment-pool", Options::default().every_runtime());
     let leader = |cluster: &Cluster, topic: &str| {
         let mut id = 0;
@@ -123,7 +123,7 @@ fn reused_files_survive_kills_and_are_read_on_every_runtime() {
 
 #[test]
 fn a_slow_reader_gets_its_records_while_their_file_is_deleted_and_offered_for_reuse() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker =
         Broker::start_with("slow-reader", broker::Options::default().shards(1).argument("--memory=128MiB"));
     let mut connection = broker.connect();
@@ -137,7 +137,7 @@ fn a_slow_reader_gets_its_records_while_their_file_is_deleted_and_offered_for_re
     delete_and_settle(&mut connection, "old");
     create(&mut connection, "new", 1, &[]);
     produce(&mut connection, "new", 0..10);
-    let bytes = slow.fetch_answer(&request).expect("a response").records.concat();
+    let bytes = slow.fetch_response(&request).expect("a response").records.concat();
     let batches: Vec<_> = chronik_wal::batch::batches(&bytes).map(|batch| batch.expect("whole").1).collect();
     assert!(!batches.is_empty());
     for (number, batch) in batches.into_iter().enumerate() {

@@ -48,7 +48,7 @@ fn read_backlog(broker: &mut Broker, runtime: Runtime) -> usize {
 
 #[test]
 fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     // Connections to this address come from 127.0.0.1, so the broker treats the client as remote.
     let mut broker = with_backlog("127.0.0.2");
     for runtime in [Runtime::Ring, Runtime::Epoll, Runtime::Glommio] {
@@ -59,7 +59,7 @@ fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
 
 #[test]
 fn a_consumer_on_the_same_host_gets_copies() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let sent = read_backlog(&mut with_backlog("127.0.0.1"), Runtime::Ring);
     assert!(sent < BACKLOG_BYTES / 2, "{sent} bytes were sent with sendfile");
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use chronik_net::codec::modern::{Acknowledged, ModernRequest, ModernResponse, ShareFetch};
 use chronik_tests::broker::{Broker, Options};
-use chronik_tests::groups::{FROM_START, Sharer, begin_sharing};
+use chronik_tests::groups::{FROM_START, ShareTestMember, init_share_group};
 use chronik_tests::process::eventually;
 use chronik_tests::topics::{alter_group, create};
 use chronik_tests::wire::Connection;
@@ -14,7 +14,7 @@ use chronik_tests::{lock, records};
 
 const PARTITIONS: i32 = 4;
 /// A maximum wait that exceeds the test client's timeout, so a fetch that waits this long fails the test.
-const FOR_EVER_MS: i32 = 600_000;
+const FOREVER_MS: i32 = 600_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A share group member whose session covers all partitions of the topic `jobs`.
@@ -25,10 +25,10 @@ struct Member {
 
 impl Member {
     fn new(broker: &Broker) -> Self {
-        let mut request = Sharer::new(&broker.address(), "jobs", "one").request;
+        let mut request = ShareTestMember::new(&broker.address(), "jobs", "one").request;
         request.topics[0].partitions =
             (0..PARTITIONS).map(|partition| Acknowledged { partition, ..Default::default() }).collect();
-        (request.max_records, request.max_wait_ms) = (100, FOR_EVER_MS);
+        (request.max_records, request.max_wait_ms) = (100, FOREVER_MS);
         Self { connection: broker.connect(), request }
     }
 
@@ -58,7 +58,7 @@ fn start(name: &str) -> (Broker, Member) {
     let broker = Broker::start_with(name, Options::default().quick_groups().shards(2));
     create(&mut broker.connect(), "jobs", PARTITIONS, &[]);
     alter_group(&mut broker.connect(), "jobs", &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
-    begin_sharing(&[broker.address()], "jobs", "jobs", PARTITIONS as usize);
+    init_share_group(&[broker.address()], "jobs", "jobs", PARTITIONS as usize);
     let mut member = Member::new(&broker);
     for partition in 0..PARTITIONS {
         send(&broker, partition, 1);
@@ -82,7 +82,7 @@ fn waiting(broker: &Broker, member: &mut Member, batches: &[(i32, usize)]) -> Ve
 
 #[test]
 fn share_fetch_waits_only_until_min_bytes_or_max_wait() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let (broker, mut member) = start("share-waits");
     for partition in 0..PARTITIONS {
         assert_eq!(waiting(&broker, &mut member, &[(partition, 1)]), [partition]);
@@ -97,13 +97,13 @@ fn share_fetch_waits_only_until_min_bytes_or_max_wait() {
         asked.elapsed() >= Duration::from_millis(290),
         "the fetch returned fewer than min_bytes before max_wait"
     );
-    (member.request.min_bytes, member.request.max_wait_ms) = (0, FOR_EVER_MS);
+    (member.request.min_bytes, member.request.max_wait_ms) = (0, FOREVER_MS);
     assert!(member.fetch().is_empty());
 }
 
 #[test]
 fn limits_apply_across_shards_and_partitions_are_served_round_robin() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let (broker, mut member) = start("share-limits");
     (0..PARTITIONS * 5).for_each(|number| send(&broker, number % PARTITIONS, 10));
     // The first batch is returned regardless of its size.
@@ -121,14 +121,14 @@ fn limits_apply_across_shards_and_partitions_are_served_round_robin() {
 
 #[test]
 fn new_session_gets_the_records_that_an_abandoned_fetch_was_waiting_for() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let (broker, mut old) = start("share-successor");
     old.connection.send_modern(&ModernRequest::ShareFetch(old.request));
     let mut new = Member::new(&broker);
     new.request.max_wait_ms = 100;
     // The broker may redeliver the old session's records to the new session.
     eventually("no more records are delivered", TIMEOUT, || new.fetch().is_empty());
-    new.request.max_wait_ms = FOR_EVER_MS;
+    new.request.max_wait_ms = FOREVER_MS;
     for partition in 0..PARTITIONS {
         send(&broker, partition, 2);
         assert_eq!(new.fetch(), [partition; 2]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_net::codec::ApiKey;
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::cluster::{self, Cluster, FORM_TIMEOUT};
-use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, Sharer, begin_sharing};
+use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, ShareTestMember, init_share_group};
 use chronik_tests::process::eventually;
 use chronik_tests::topics::{alter, alter_group, create, create_replicated, delete, delete_records, text};
 use chronik_tests::transactions::Writer;
@@ -24,14 +24,14 @@ fn broker(name: &str) -> Broker {
 
 /// Creates a topic with `count` records and a share group of the same name with `configs`. Returns a member
 /// of the group.
-fn queue(broker: &Broker, name: &str, count: usize, configs: &[(&str, &str)]) -> Sharer {
+fn queue(broker: &Broker, name: &str, count: usize, configs: &[(&str, &str)]) -> ShareTestMember {
     broker.connect().ensure_topic(name);
     if count > 0 {
         send(broker, name, 0, count);
     }
     alter_group(&mut broker.connect(), name, configs);
-    begin_sharing(&[broker.address()], name, name, 1);
-    Sharer::new(&broker.address(), name, "one")
+    init_share_group(&[broker.address()], name, name, 1);
+    ShareTestMember::new(&broker.address(), name, "one")
 }
 
 fn send(broker: &Broker, topic: &str, partition: i32, count: usize) {
@@ -58,17 +58,17 @@ fn send_keyed(broker: &Broker, topic: &str, key: &str, age_ms: i64) {
 
 #[test]
 fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker("share-locks");
     let mut silent = queue(&broker, "timed", 10, &[FROM_START, SHORT_LOCKS]);
     assert_eq!(silent.take(10), [(0, 9, 1)]);
-    let mut other = Sharer::new(&broker.address(), "timed", "other");
+    let mut other = ShareTestMember::new(&broker.address(), "timed", "other");
     assert_eq!(other.take(10), [(0, 9, 2)]);
     assert_eq!(silent.say(&[(0, 9, ACCEPT)]), 121);
 
     let mut killed = queue(&broker, "ended", 10, &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
     assert_eq!(killed.take(10), [(0, 9, 1)]);
-    let mut waiting = Sharer::new(&broker.address(), "ended", "other");
+    let mut waiting = ShareTestMember::new(&broker.address(), "ended", "other");
     waiting.gets_nothing();
     drop(killed);
     waiting.request.max_wait_ms = 10_000;
@@ -86,7 +86,7 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
         waiting.request.session_epoch = epoch;
         assert_eq!(waiting.say(&[(0, 3, ACCEPT)]), error, "epoch {epoch}");
     }
-    let mut last = Sharer::new(&broker.address(), "ended", "last");
+    let mut last = ShareTestMember::new(&broker.address(), "ended", "last");
     last.request.max_wait_ms = 10_000;
     assert_eq!(
         last.take_once(10),
@@ -106,21 +106,21 @@ fn record_locks_are_released_on_timeout_or_when_the_session_ends() {
 
 #[test]
 fn a_member_that_connects_again_keeps_its_records_when_its_old_connection_ends() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = broker("share-reconnect");
     let mut old = queue(&broker, "jobs", 10, &[FROM_START, ("share.record.lock.duration.ms", "60000")]);
     assert_eq!(old.take(5), [(0, 4, 1)]);
-    let mut new = Sharer::new(&broker.address(), "jobs", "one");
+    let mut new = ShareTestMember::new(&broker.address(), "jobs", "one");
     assert_eq!(new.take(5), [(5, 9, 1)]);
     drop(old);
-    let mut other = Sharer::new(&broker.address(), "jobs", "other");
+    let mut other = ShareTestMember::new(&broker.address(), "jobs", "other");
     (0..3).for_each(|_| other.gets_nothing());
     assert_eq!(new.say(&[(0, 9, ACCEPT)]), 0);
 }
 
 #[test]
 fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = broker("share-starts");
     queue(&broker, "latest", 10, &[]).gets_nothing();
     broker.connect().ensure_topic("recent");
@@ -141,8 +141,8 @@ fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
     let _: CreatePartitionsResponse =
         broker.connect().ask(ApiKey::CreatePartitions, 3, &request).expect("a response");
     send(&broker, "latest", 1, 3);
-    begin_sharing(&[broker.address()], "latest", "latest", 2);
-    let mut added = Sharer::new(&broker.address(), "latest", "other");
+    init_share_group(&[broker.address()], "latest", "latest", 2);
+    let mut added = ShareTestMember::new(&broker.address(), "latest", "other");
     added.request.topics[0].partitions[0].partition = 1;
     assert_eq!(added.take(100), [(0, 2, 1)]);
 
@@ -153,7 +153,7 @@ fn share_group_starts_at_its_configured_offset_and_then_skips_nothing() {
 
 #[test]
 fn deleted_compacted_and_aborted_records_are_skipped() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = broker("share-holes");
     let mut member = queue(&broker, "trimmed", 20, &[FROM_START]);
     assert_eq!((member.take(10), member.say(&[(0, 4, RELEASE)])), (vec![(0, 9, 1)], 0));
@@ -193,12 +193,12 @@ fn deleted_compacted_and_aborted_records_are_skipped() {
     });
     broker.stop_cleanly();
     broker.restart();
-    assert_eq!(Sharer::new(&broker.address(), "keyed", "one").take(2), [(2, 2, 1), (4, 4, 1)]);
+    assert_eq!(ShareTestMember::new(&broker.address(), "keyed", "one").take(2), [(2, 2, 1), (4, 4, 1)]);
 }
 
 #[test]
 fn retention_deletes_acquired_released_and_unread_records() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options::default().quick_groups().kafka("log.retention.check.interval.ms", "100");
     let broker = Broker::start_with("share-retention", options);
     let mut member = queue(&broker, "aged", 0, &[FROM_START]);
@@ -217,17 +217,17 @@ fn retention_deletes_acquired_released_and_unread_records() {
 /// fails.
 #[test]
 fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = cluster::Options::default().quick_groups().cuts().fixed_leaders();
     let mut cluster = Cluster::start_with("share-failover", options);
     create_replicated(&mut cluster.connect(1), "jobs", 1, &[]);
     alter_group(&mut cluster.connect(1), "jobs", &[FROM_START]);
     cluster.wait_in_sync("jobs", FORM_TIMEOUT);
-    begin_sharing(&[1, 2, 3].map(|id| cluster.address(id)), "jobs", "jobs", 1);
+    init_share_group(&[1, 2, 3].map(|id| cluster.address(id)), "jobs", "jobs", 1);
     for fault in ["kill", "kill the share coordinator", "cut", "pause"] {
         cluster.wait_healthy(FORM_TIMEOUT);
         let (at, leader) = (cluster.produce("jobs", 0, &["job"; 10]).1, cluster.leader("jobs", 0));
-        let mut old = Sharer::new(&cluster.address(leader), "jobs", "old");
+        let mut old = ShareTestMember::new(&cluster.address(leader), "jobs", "old");
         assert_eq!(old.take(100), [(at, at + 9, 1)], "{fault}");
         assert_eq!(old.say(&[(at + 2, at + 5, ACCEPT), (at + 6, at + 7, RELEASE)]), 0);
         let victim =
@@ -251,7 +251,7 @@ fn only_unaccepted_records_are_redelivered_after_any_node_fails() {
             next = others.iter().find(leads).copied();
             next.is_some()
         });
-        let mut new = Sharer::new(&cluster.address(next.expect("a leader")), "jobs", "new");
+        let mut new = ShareTestMember::new(&cluster.address(next.expect("a leader")), "jobs", "new");
         assert_eq!(new.take(100), [(at, at + 1, 2), (at + 6, at + 9, 2)], "{fault}");
         assert_eq!(new.say(&[(at, at + 1, ACCEPT), (at + 6, at + 9, ACCEPT)]), 0);
         match fault {

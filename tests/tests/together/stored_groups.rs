@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use chronik_tests::broker::{Broker, server_binary};
-use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, Sharer, begin_sharing};
+use chronik_tests::groups::{ACCEPT, FROM_START, RELEASE, ShareTestMember, init_share_group};
 use chronik_tests::program::run;
 use chronik_tests::topics::alter_group;
 use chronik_tests::{lock, paths, records, stored};
@@ -30,8 +30,8 @@ fn on_demand_writes_the_fixture() {
     make_groups("stored", |request| connection.ask_modern(request));
     connection.produce("t", 0, records::batch(&["job"; 10])).expect("a response");
     alter_group(&mut connection, "t", &[FROM_START, ("share.delivery.count.limit", "2")]);
-    begin_sharing(&[broker.address()], "t", "t", 4);
-    let mut member = Sharer::new(&broker.address(), "t", "one");
+    init_share_group(&[broker.address()], "t", "t", 4);
+    let mut member = ShareTestMember::new(&broker.address(), "t", "one");
     member.take(8);
     assert_eq!(member.say(&[(0, 1, ACCEPT), (2, 2, RELEASE), (3, 5, ACCEPT)]), 0);
     stored::keep(COMMIT, broker);
@@ -39,7 +39,7 @@ fn on_demand_writes_the_fixture() {
 
 #[test]
 fn groups_stored_by_an_earlier_version_keep_working() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-groups");
     let broker = broker(&stored::unpack(COMMIT, directory.path()));
     let done = |line: &str| {
@@ -54,11 +54,11 @@ fn groups_stored_by_an_earlier_version_keep_working() {
         assert_eq!(shown.matches("chronik-tests/127.0.0.1").count(), 4, "{shown}");
     }
     assert!(done("group describe t --json").replace(' ', "").contains("\"committed\":2"));
-    let mut member = Sharer::new(&broker.address(), "t", "other");
+    let mut member = ShareTestMember::new(&broker.address(), "t", "other");
     assert_eq!(member.take(10), [(2, 2, 2), (6, 7, 2), (8, 9, 1)]);
     assert_eq!(member.say(&[(2, 2, RELEASE), (6, 9, RELEASE)]), 0);
     assert_eq!(member.take(10), [(8, 9, 2)], "the group's stored delivery count limit must apply");
     done("group reset t --to 4");
-    assert_eq!(Sharer::new(&broker.address(), "t", "third").take(10), [(4, 9, 1)]);
+    assert_eq!(ShareTestMember::new(&broker.address(), "t", "third").take(10), [(4, 9, 1)]);
     assert_eq!(done("group delete t"), "group t is deleted\n");
 }

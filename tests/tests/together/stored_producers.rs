@@ -34,7 +34,7 @@ fn shape(bytes: &[u8]) -> Vec<(i64, i64)> {
 
 #[test]
 fn stored_producers_and_compacted_logs_open_intact() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     COMMITS.into_iter().for_each(opens_whole);
 }
 

@@ -42,7 +42,7 @@ fn on_demand_writes_the_fixture() {
 
 #[test]
 fn users_and_acls_stored_by_an_earlier_version_are_kept() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-security");
     let mut broker = broker(COMMIT, &stored::unpack(COMMIT, directory.path()));
     for _ in 0..2 {

@@ -42,7 +42,7 @@ fn resume(broker: &Broker) -> Writer {
 
 #[test]
 fn stored_transactions_open_intact_and_can_be_completed() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-transactions");
     let mut broker = stored::open(COMMIT, directory.path());
     let mut reader = broker.connect();

@@ -43,7 +43,7 @@ fn made(cluster: &Cluster, node: i32, group: &str) -> BTreeMap<Uuid, usize> {
 
 #[test]
 fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let options = Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
     let mut cluster = Cluster::start_with("streams-topics", options.fixed_leaders());
     create_replicated(&mut cluster.connect(1), "words", PARTITIONS as i32, &[]);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn a_reader_waits_at_the_oldest_open_transaction() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("transaction-edges-readers");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
@@ -55,7 +55,7 @@ fn a_reader_waits_at_the_oldest_open_transaction() {
 
 #[test]
 fn a_zombie_writes_nothing() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("transaction-edges-zombies");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
@@ -92,7 +92,7 @@ fn a_zombie_writes_nothing() {
 
 #[test]
 fn transactional_offset_commits_take_effect_only_on_commit() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("transaction-edges-positions");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
@@ -116,7 +116,7 @@ fn transactional_offset_commits_take_effect_only_on_commit() {
 
 #[test]
 fn deleting_a_topic_keeps_the_transaction_open_and_the_recreated_topic_gets_no_marker() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("transaction-edges-topics");
     let mut reader = broker.connect();
     create(&mut reader, "orders", 1, &[]);
@@ -136,7 +136,7 @@ fn deleting_a_topic_keeps_the_transaction_open_and_the_recreated_topic_gets_no_m
 
 #[test]
 fn delete_records_keeps_the_transaction_open() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("transaction-edges-deleted");
     let mut reader = broker.connect();
     reader.ensure_topic("orders");
@@ -165,7 +165,7 @@ fn delete_records_keeps_the_transaction_open() {
 /// Resumes an open transaction, as Flink does when it restores from a checkpoint.
 #[test]
 fn an_open_transaction_outlives_its_connection_and_the_broker() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start("transaction-edges-resumed");
     broker.connect().ensure_topic("orders");
     let mut writer = Writer::start(&broker, "writer");

@@ -23,7 +23,7 @@ pub(super) const MOVERS: [Mover; 7] = [
 #[test]
 #[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
 fn every_client_runs_transactions_concurrently() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let movers: Vec<&Mover> = MOVERS.iter().filter(|(toolchain, ..)| toolchain.ready()).collect();
     let broker = Broker::start("transactions");
     // Use gzip, because kafkajs reads no other codec and some clients compress by default.

@@ -64,7 +64,7 @@ fn transactions_continue_through_a_rolling_restart_and_an_upgrade() {
     if !clients.iter().all(|(toolchain, _)| toolchain.ready()) {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("transactions-rolling", Options::default().shards(&[1, 1, 1]));
     set_transaction_version(&cluster, 1, 2);
     create_replicated(&mut cluster.connect(1), "written", PARTITIONS as i32, &[]);

@@ -29,7 +29,7 @@ fn add(broker: &Broker, value: &str) {
 
 #[test]
 fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let places = paths::scratch("wal-dir");
     let [data, wal] = ["data", "fast disk"].map(|name| places.path().join(name));
     let mut broker = Broker::start_with("wal-dir", options(&data, Some(&wal)));
@@ -69,7 +69,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
 /// not exist.
 #[test]
 fn stored_directory_with_a_separate_wal_opens_intact() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-wal-dir");
     let data = stored::unpack(COMMIT, directory.path());
     let apart = data.join("apart");

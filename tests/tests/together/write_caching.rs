@@ -30,7 +30,7 @@ const KILLS_MAX: usize = 60;
 
 #[test]
 fn kills_of_one_node_and_of_all_under_load_lose_nothing() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut cluster = Cluster::start_with("write-caching", Options::default().every_runtime());
     create_replicated(&mut cluster.connect(1), TOPIC, 3, &ON);
     let load = Load::start(&workload::Options::usual(&cluster.bootstrap(), TOPIC, 3));
@@ -81,7 +81,7 @@ fn numbers(broker: &Broker) -> Vec<i64> {
 
 #[test]
 fn one_node_keeps_its_cache_through_kills_and_removes_it_at_a_clean_stop() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let mut broker = Broker::start_with("write-caching-one", broker::Options::default().shards(1));
     create(&mut broker.connect(), TOPIC, 1, &ON);
     let mut next = 0;
@@ -103,7 +103,7 @@ fn documented_commands_enable_write_caching() {
     if !Toolchain::Java.ready() {
         return;
     }
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let broker = Broker::start("write-caching-manual");
     let lines = Page::at("core/docs/durability.md").commands().concat();
     let [created, altered] = &lines[..] else { panic!("the page shows two commands: {lines:?}") };
@@ -123,7 +123,7 @@ fn documented_commands_enable_write_caching() {
 
 #[test]
 fn stored_directory_with_batches_only_in_its_write_cache_opens_intact() {
-    let _machine = lock::beside_others();
+    let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-cache");
     let cache = stored::unpack(COMMIT, directory.path()).join("wal/0/write-cache");
     let dumped = run("log dump", Command::new(server_binary()).args(["log", "dump"]).arg(cache));

@@ -65,7 +65,7 @@ number! {
 number! {
     /// Sequence number of a WAL write (a *turn*): the data that one fdatasync makes durable. Starts at 1 on
     /// each shard.
-    TurnNumber(u64)
+    WalWriteNumber(u64)
 }
 
 impl RaftGroupId {

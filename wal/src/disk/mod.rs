@@ -30,11 +30,11 @@ mod yielding;
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
 pub use origins::origin_of;
 pub use os::OsDisk;
-pub use patient::{Patient, lacks_descriptor};
+pub use patient::{RetryOnEmfile, lacks_descriptor};
 pub use sim::SimDisk;
 
 use crate::shard_wal::{TurnWrite, WalError};
-use crate::types::TurnNumber;
+use crate::types::WalWriteNumber;
 
 /// The device through which a shard's WAL task performs WAL writes (turns). Each shard runtime has its own
 /// implementation.
@@ -47,7 +47,7 @@ pub trait TurnDevice {
     /// # Errors
     /// If a disk operation fails. The caller must abort the process, unless [`WalError::is_passing`] returns
     /// true, in which case the write may be retried.
-    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<TurnNumber, WalError>;
+    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<WalWriteNumber, WalError>;
 }
 
 /// How a file is opened.
@@ -223,7 +223,7 @@ pub fn create_dirs_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 /// Makes the entries of a directory durable, as well as the directory's own entry in its parent. A killed
 /// process may have left entries that are not durable. A power failure would lose those entries, and with
 /// them all data written to their files.
-pub fn settle_names(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+pub fn sync_dir_and_parent(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     disk.sync_dir(directory)?;
     sync_parent(disk, directory)
 }
@@ -265,6 +265,10 @@ pub fn read_file(disk: &dyn Disk, path: &Path, limit: usize) -> io::Result<Vec<u
     file.read_exact_at(&mut contents, 0)?;
     Ok(contents)
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::{RetryOnEmfile as Patient, sync_dir_and_parent as settle_names};
 
 #[cfg(test)]
 mod tests;

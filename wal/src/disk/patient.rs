@@ -20,7 +20,7 @@ pub fn lacks_descriptor(error: &io::Error) -> bool {
 }
 
 /// Wraps a disk and retries calls until a file descriptor is available.
-pub struct Patient<'a>(pub &'a dyn Disk);
+pub struct RetryOnEmfile<'a>(pub &'a dyn Disk);
 
 fn until_opened<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
@@ -31,7 +31,7 @@ fn until_opened<T>(call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-impl Disk for Patient<'_> {
+impl Disk for RetryOnEmfile<'_> {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         until_opened(|| self.0.open(path, mode))
     }

@@ -38,7 +38,7 @@ use super::TurnDevice;
 use crate::frame::BLOCK;
 use crate::placing::PlacedWrite;
 use crate::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
-use crate::types::TurnNumber;
+use crate::types::WalWriteNumber;
 
 /// Size in blocks of the largest buffer that is kept for reuse: 64 KiB, which covers most WAL writes. One
 /// buffer of each size is kept.
@@ -69,7 +69,8 @@ impl<P: AsyncFn()> TurnWriter<P> {
         if let Some((_, file)) = self.open.take() {
             file.close().await?;
         }
-        let file = OpenOptions::new().read(true).write(true).dma_open(&turn.path).await.map_err(of_system)?;
+        let file =
+            OpenOptions::new().read(true).write(true).dma_open(&turn.path).await.map_err(os_error_of)?;
         if !(BLOCK as u64).is_multiple_of(file.alignment()) {
             let why = format!(
                 "the file system requires O_DIRECT writes to be aligned to {} bytes",
@@ -94,7 +95,7 @@ impl<P: AsyncFn()> TurnWriter<P> {
 }
 
 impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
-    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<TurnNumber, WalError> {
+    async fn write_turn(&mut self, turn: &TurnWrite) -> Result<WalWriteNumber, WalError> {
         let path = &turn.path;
         self.open_slot(turn).await.map_err(WalError::io(OPENING, path))?;
         let Some((_, file)) = &self.open else { unreachable!("just opened") };
@@ -124,7 +125,7 @@ async fn place<'a>(
     for write in writes {
         let path = &*write.file.path;
         if files.iter().all(|(known, _)| *known != path) {
-            let file = OpenOptions::new().read(true).write(true).dma_open(path).await.map_err(of_system);
+            let file = OpenOptions::new().read(true).write(true).dma_open(path).await.map_err(os_error_of);
             files.push((path, file.map_err(WalError::io(OPENING, path))?));
         }
         let (_, file) = files.iter().find(|(known, _)| *known == path).expect("it is open");
@@ -136,7 +137,7 @@ async fn place<'a>(
 }
 
 /// Extracts the operating system's error with its errno, which glommio's own conversion drops.
-fn of_system(error: GlommioError<()>) -> io::Error {
+fn os_error_of(error: GlommioError<()>) -> io::Error {
     match error {
         GlommioError::EnhancedIoError { source, .. } => source,
         other => other.into(),
@@ -172,7 +173,7 @@ fn give_back(pool: &mut [Option<Rc<DmaBuffer>>; POOLED_BLOCKS_MAX], buffer: Rc<D
 }
 
 async fn write_all(file: &DmaFile, buffer: &Rc<DmaBuffer>, position: u64) -> io::Result<()> {
-    let mut done = file.write_rc_at(Rc::clone(buffer), position).await.map_err(of_system)?;
+    let mut done = file.write_rc_at(Rc::clone(buffer), position).await.map_err(os_error_of)?;
     while done < buffer.len() {
         // A short write must end on a block boundary, or the next write would not be aligned.
         if done == 0 || !done.is_multiple_of(BLOCK) {
@@ -181,7 +182,7 @@ async fn write_all(file: &DmaFile, buffer: &Rc<DmaBuffer>, position: u64) -> io:
         }
         let mut rest = file.alloc_dma_buffer(buffer.len() - done);
         rest.as_bytes_mut().copy_from_slice(&buffer.as_bytes()[done..]);
-        let count = file.write_at(rest, position + done as u64).await.map_err(of_system)?;
+        let count = file.write_at(rest, position + done as u64).await.map_err(os_error_of)?;
         if count == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }

@@ -173,12 +173,12 @@ impl FrameHeader {
     pub fn verifies(&self, seed: u32, info: &FrameInfo, payload: &[u8]) -> bool {
         payload.len() == info.len as usize
             && self.crc.get() == self.checksum(seed, &payload[..info.covered(payload.len())])
-            && (!info.holds_batch() || batch_is_sound(payload))
+            && (!info.holds_batch() || batch_is_valid(payload))
     }
 }
 
 /// Returns whether a record batch has a correct length field and CRC-32C.
-pub(crate) fn batch_is_sound(batch: &[u8]) -> bool {
+pub(crate) fn batch_is_valid(batch: &[u8]) -> bool {
     let (Some(length), Some(crc)) = (batch.get(8..12), batch.get(17..21)) else { return false };
     if batch.len() < BATCH_HEADER {
         return false;

@@ -20,12 +20,12 @@
 use zerocopy::little_endian::{I32, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::types::{NodeId, ShardId, TurnNumber, WalSeq};
+use crate::types::{NodeId, ShardId, WalSeq, WalWriteNumber};
 
 mod header;
 mod payload;
 
-pub(crate) use header::batch_is_sound;
+pub(crate) use header::batch_is_valid;
 pub use header::{FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
 pub use payload::{
     OpenedSegment, PayloadError, PlacedBatch, decode_checkpoint, decode_opened, decode_state,
@@ -42,10 +42,10 @@ pub const BATCH_HEADER: usize = 61;
 /// The newest supported segment format. Newer formats are rejected (rule 25).
 pub const FORMAT_VERSION: u32 = 2;
 /// The format version of segments without directly written batches. Earlier releases can read it too.
-const WITHOUT_PLACES: u32 = 1;
+const VERSION_WITHOUT_DIRECT_WRITES: u32 = 1;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"chronWAL";
-const TURN_MAGIC: u32 = u32::from_le_bytes(*b"turn");
+const WRITE_MAGIC: u32 = u32::from_le_bytes(*b"turn");
 
 /// The owner of a WAL. Every segment header contains all these fields, and a segment with another owner is
 /// rejected.
@@ -125,7 +125,7 @@ impl SegmentHeader {
         let mut header = SegmentHeader {
             magic: SEGMENT_MAGIC,
             crc: U32::new(0),
-            version: U32::new(if info.has_places { FORMAT_VERSION } else { WITHOUT_PLACES }),
+            version: U32::new(if info.has_places { FORMAT_VERSION } else { VERSION_WITHOUT_DIRECT_WRITES }),
             sequence: U64::new(info.sequence.0),
             oldest_live: U64::new(info.oldest_live.0),
             segment_len: U64::new(info.len),
@@ -175,7 +175,7 @@ impl SegmentHeader {
             sequence: WalSeq(header.sequence.get()),
             oldest_live: WalSeq(header.oldest_live.get()),
             len: header.segment_len.get(),
-            has_places: header.version.get() > WITHOUT_PLACES,
+            has_places: header.version.get() > VERSION_WITHOUT_DIRECT_WRITES,
         };
         Ok((owner, info))
     }
@@ -212,10 +212,10 @@ const _: () = assert!(TURN_HEADER == 48);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TurnInfo {
     /// The number of this WAL write.
-    pub turn: TurnNumber,
+    pub turn: WalWriteNumber,
     /// The newest WAL write known to be durable when this one was created. Never older than the preceding
     /// write.
-    pub durable: TurnNumber,
+    pub durable: WalWriteNumber,
     /// Total size of all frames in bytes.
     pub body_len: u32,
     /// Number of frames.
@@ -243,7 +243,7 @@ impl TurnHeader {
     #[must_use]
     pub fn new(seed: u32, sequence: WalSeq, info: &TurnInfo) -> Self {
         let mut header = Self {
-            magic: U32::new(TURN_MAGIC),
+            magic: U32::new(WRITE_MAGIC),
             crc: U32::new(0),
             turn: U64::new(info.turn.0),
             durable: U64::new(info.durable.0),
@@ -262,12 +262,12 @@ impl TurnHeader {
     #[must_use]
     pub fn read(block: &[u8], seed: u32, sequence: WalSeq) -> Option<TurnInfo> {
         let (header, _) = TurnHeader::read_from_prefix(block).ok()?;
-        let sound = header.magic.get() == TURN_MAGIC
+        let sound = header.magic.get() == WRITE_MAGIC
             && header.sequence.get() == sequence.0
             && header.crc.get() == crc32c::crc32c_append(seed, &header.as_bytes()[8..]);
         sound.then(|| TurnInfo {
-            turn: TurnNumber(header.turn.get()),
-            durable: TurnNumber(header.durable.get()),
+            turn: WalWriteNumber(header.turn.get()),
+            durable: WalWriteNumber(header.durable.get()),
             body_len: header.body_len.get(),
             frames: header.frames.get(),
             frames_crc: header.frames_crc.get(),
@@ -279,7 +279,7 @@ impl TurnHeader {
     #[must_use]
     pub fn claimed_sequence(block: &[u8]) -> Option<WalSeq> {
         let (header, _) = TurnHeader::read_from_prefix(block).ok()?;
-        (header.magic.get() == TURN_MAGIC).then(|| WalSeq(header.sequence.get()))
+        (header.magic.get() == WRITE_MAGIC).then(|| WalSeq(header.sequence.get()))
     }
 }
 

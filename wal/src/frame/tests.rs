@@ -37,8 +37,8 @@ fn the_layout_of_the_headers_is_fixed() {
     );
     assert_eq!(block[40..64], [9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 7, 0, 0, 0, 2, 0, 0, 0]);
     let info = TurnInfo {
-        turn: TurnNumber(8),
-        durable: TurnNumber(7),
+        turn: WalWriteNumber(8),
+        durable: WalWriteNumber(7),
         body_len: 258,
         frames: 3,
         frames_crc: 0x0a0b_0c0d,
@@ -134,7 +134,7 @@ proptest! {
         numbers in any::<[u64; 5]>(), seed: u32, lens in any::<[u32; 3]>(), payload in prop::collection::vec(any::<u8>(), 0..200),
     ) {
         let turn = TurnInfo {
-            turn: TurnNumber(numbers[0]), durable: TurnNumber(numbers[1]),
+            turn: WalWriteNumber(numbers[0]), durable: WalWriteNumber(numbers[1]),
             body_len: lens[0], frames: lens[1], frames_crc: lens[2],
         };
         let header = TurnHeader::new(seed, WalSeq(numbers[2]), &turn);

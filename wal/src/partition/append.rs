@@ -15,9 +15,9 @@ use super::cache::FileCache;
 use super::index::{self, IndexEntry};
 use super::names::{PartitionIdentity, SegmentFiles};
 use super::raft_log_file::{
-    COMPACTED, OtherEntry, PLAIN, RAFT_FILE_ROLL_BYTES, RaftFileHeader, RaftRecord, TermRun,
+    COMPACTED, NonBatchEntry, PLAIN, RAFT_FILE_ROLL_BYTES, RaftFileHeader, RaftRecord, TermRun,
 };
-use super::segment::Shape;
+use super::segment::SegmentSummary;
 use super::{FileLimits, RollPolicy};
 use crate::batch::{peek, removed};
 use crate::entry::{EntryKind, LogEntry};
@@ -48,8 +48,8 @@ pub struct ProducerSnapshot {
 pub(super) struct PlannedSegment {
     pub(super) files: Arc<SegmentFiles>,
     pub(super) created: bool,
-    pub(super) shape: Shape,
-    pub(super) new_others: Vec<OtherEntry>,
+    pub(super) shape: SegmentSummary,
+    pub(super) new_others: Vec<NonBatchEntry>,
     pub(super) new_terms: Vec<TermRun>,
     write: SegmentWrite,
 }
@@ -80,7 +80,7 @@ pub(super) struct Plan<'a> {
 
 impl Plan<'_> {
     /// Begins a segment at the log's end.
-    pub(super) fn create(&mut self, end: &Shape) {
+    pub(super) fn create(&mut self, end: &SegmentSummary) {
         let head = RaftFileHeader {
             version: if self.policy.is_compacted { COMPACTED } else { PLAIN },
             base_offset: end.next_offset,
@@ -95,7 +95,7 @@ impl Plan<'_> {
 
     /// Begins a segment in these files.
     pub(super) fn begin(&mut self, files: Arc<SegmentFiles>, head: RaftFileHeader) {
-        let mut shape = Shape::empty(head);
+        let mut shape = SegmentSummary::empty(head);
         shape.raft_bytes = super::raft_log_file::HEADER_BYTES as u64;
         let write = SegmentWrite {
             index: shape.index_origin().header().to_vec(),
@@ -108,7 +108,7 @@ impl Plan<'_> {
     }
 
     /// Continues the active segment.
-    pub(super) fn resume(&mut self, files: &Arc<SegmentFiles>, shape: Shape) {
+    pub(super) fn resume(&mut self, files: &Arc<SegmentFiles>, shape: SegmentSummary) {
         let write = SegmentWrite {
             log_at: shape.log_bytes,
             index_at: index::entry_position(shape.index_count),
@@ -144,7 +144,7 @@ impl Plan<'_> {
             self.roll(snapshot);
             self.held = held;
         }
-        if !self.stands_for_held(entry) {
+        if !self.represents_held_entries(entry) {
             self.add_held();
         }
         match entry.kind {
@@ -172,7 +172,7 @@ impl Plan<'_> {
             && self.held.len() < HELD_MAX
     }
 
-    fn stands_for_held(&self, entry: &LogEntry) -> bool {
+    fn represents_held_entries(&self, entry: &LogEntry) -> bool {
         let is_without_records =
             entry.kind == EntryKind::Batch && peek(&entry.data).is_ok_and(|info| info.is_without_records());
         let follows = |first: &LogEntry| (first.term, first.base_offset) == (entry.term, entry.base_offset);
@@ -242,7 +242,7 @@ impl Plan<'_> {
     }
 
     /// Seals the active segment.
-    pub(super) fn seal(&mut self) -> Shape {
+    pub(super) fn seal(&mut self) -> SegmentSummary {
         self.add_held();
         let is_allocated_ahead = self.is_allocated_ahead;
         let sealed = self.active();
@@ -269,7 +269,7 @@ impl Plan<'_> {
         let entry_count = held.len() as u64 + 1;
         let data = match header.entry_count() == entry_count {
             true => entry.data.clone(),
-            false => removed::standing_for(&entry.data, entry_count),
+            false => removed::with_entry_count(&entry.data, entry_count),
         };
         let placed =
             self.placed.batches.iter().find(|placed| placed.index == entry.index).map(|placed| placed.place);
@@ -308,7 +308,7 @@ impl Plan<'_> {
     fn add_other(&mut self, entry: &LogEntry) {
         let segment = self.active();
         let shape = &mut segment.shape;
-        let other = OtherEntry { entry: entry.clone(), position: shape.log_bytes };
+        let other = NonBatchEntry { entry: entry.clone(), position: shape.log_bytes };
         let before = segment.write.raft.len();
         let record = RaftRecord::Other(other.clone());
         record.encode(segment.write.raft_seed, &mut segment.write.raft);
@@ -345,7 +345,7 @@ impl Plan<'_> {
 }
 
 /// Returns the index entry for a batch that is appended to the segment that `shape` describes.
-pub(super) fn index_entry(shape: &Shape, index: RaftIndex, offset: KafkaOffset) -> IndexEntry {
+pub(super) fn index_entry(shape: &SegmentSummary, index: RaftIndex, offset: KafkaOffset) -> IndexEntry {
     IndexEntry {
         position: shape.log_bytes,
         offset,

@@ -21,7 +21,7 @@ use crate::types::KafkaOffset;
 /// Minimum size of a write that bypasses the page cache. Such writes go to the disk immediately and
 /// individually, whereas the page cache merges the small writes of a low-traffic partition until the next
 /// sync.
-const WRITE_PAST_BYTES_MIN: u64 = 256 << 10;
+const UNCACHED_WRITE_BYTES_MIN: u64 = 256 << 10;
 
 /// The bytes to write to the three files of one segment.
 #[derive(Default)]
@@ -244,7 +244,7 @@ pub(super) fn snapshot_path(dir: &std::path::Path, offset: KafkaOffset) -> PathB
 
 fn write_slices(file: &dyn DiskFile, at: u64, slices: &[&[u8]], past_cache: bool) -> std::io::Result<()> {
     let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
-    if past_cache && bytes >= WRITE_PAST_BYTES_MIN {
+    if past_cache && bytes >= UNCACHED_WRITE_BYTES_MIN {
         file.write_past_cache_at(slices, at)
     } else {
         file.write_vectored_at(slices, at)

@@ -14,7 +14,7 @@ use super::error::FilesError;
 use super::names::{DELETED, EPOCHS_FILE, Part, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::PoolJob;
 use super::read::{ReadBatches, SegmentView};
-use crate::disk::{self, Disk, Patient};
+use crate::disk::{self, Disk, RetryOnEmfile};
 use crate::entry::LogEntry;
 use crate::types::{KafkaOffset, RaftIndex};
 
@@ -105,7 +105,7 @@ impl FileJob {
     /// Runs the job, blocking. If no file descriptor is available, a read fails, because its caller is
     /// waiting for it. All other jobs wait for a descriptor.
     pub fn run(self, disk: &dyn Disk) -> FileDone {
-        let patient = &Patient(disk);
+        let patient = &RetryOnEmfile(disk);
         match self.0 {
             Work::Append(job) => FileDone::Appended(job.run(patient)),
             Work::Allocate(job) => FileDone::Allocated(job.run(patient)),

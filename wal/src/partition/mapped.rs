@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use super::read_past::ReadPast;
+use super::read_past::UncachedReadTracker;
 use crate::disk::Mapping;
 
 /// Size of a window, the unit in which a mapping's pages are released.
@@ -55,7 +55,7 @@ impl IdleWindows {
 pub(super) struct MappedLog {
     map: Arc<dyn Mapping>,
     /// Tracks the reads that bypassed the page cache: see [`super::read_past`].
-    pub(super) read_past: ReadPast,
+    pub(super) read_past: UncachedReadTracker,
     /// Per window: the number of holders, and the [`QUEUED`] bit.
     holders: Box<[AtomicU32]>,
     idle: Arc<IdleWindows>,
@@ -65,7 +65,7 @@ impl MappedLog {
     pub(super) fn new(map: Arc<dyn Mapping>, idle: &Arc<IdleWindows>) -> Arc<Self> {
         let windows = map.len().div_ceil(WINDOW_BYTES);
         let holders = (0..windows).map(|_| AtomicU32::new(0)).collect();
-        Arc::new(Self { map, read_past: ReadPast::default(), holders, idle: Arc::clone(idle) })
+        Arc::new(Self { map, read_past: UncachedReadTracker::default(), holders, idle: Arc::clone(idle) })
     }
 
     /// Returns approximately how many bytes of a range are in the page cache.
@@ -154,12 +154,12 @@ mod tests {
     use super::*;
 
     /// A mapping that records which ranges are released.
-    struct Noting {
+    struct RecordingMapping {
         bytes: Vec<u8>,
         released: Mutex<Vec<Range<usize>>>,
     }
 
-    impl Mapping for Noting {
+    impl Mapping for RecordingMapping {
         fn len(&self) -> usize {
             self.bytes.len()
         }
@@ -181,9 +181,9 @@ mod tests {
         }
     }
 
-    fn mapped(windows: usize) -> (Arc<Noting>, Arc<MappedLog>) {
+    fn mapped(windows: usize) -> (Arc<RecordingMapping>, Arc<MappedLog>) {
         let bytes = vec![0; windows * WINDOW_BYTES - 5];
-        let noting = Arc::new(Noting { bytes, released: Mutex::default() });
+        let noting = Arc::new(RecordingMapping { bytes, released: Mutex::default() });
         (noting.clone(), MappedLog::new(noting, &Arc::default()))
     }
 

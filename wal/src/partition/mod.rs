@@ -89,7 +89,7 @@ pub use salvage::{SalvageTo, Salvaged};
 pub use write::APPEND_BYTES_MAX;
 
 use raft_log_file::RaftFileHeader;
-use segment::{Segment, Shape};
+use segment::{Segment, SegmentSummary};
 use write::{Dirty, Pending};
 
 use crate::entry::{FlushPoint, LogEntry, LogStart};
@@ -313,10 +313,10 @@ impl PartitionLog {
         others.map(|other| &other.entry).filter(move |entry| entry.index >= from)
     }
 
-    /// Returns the summary ([`Shape`]) of the last segment. If there is no segment, returns that of an empty
+    /// Returns the summary ([`SegmentSummary`]) of the last segment. If there is no segment, returns that of an empty
     /// segment at the log start.
-    fn end(&self) -> Shape {
-        self.segments.back().map_or_else(|| Shape::empty(self.empty_head()), |segment| segment.shape)
+    fn end(&self) -> SegmentSummary {
+        self.segments.back().map_or_else(|| SegmentSummary::empty(self.empty_head()), |segment| segment.shape)
     }
 
     fn empty_head(&self) -> RaftFileHeader {

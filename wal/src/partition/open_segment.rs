@@ -8,9 +8,9 @@ use super::PartitionLog;
 use super::error::FilesError;
 use super::index::{self, IndexReader};
 use super::names::{Part, SegmentFiles};
-use super::raft_log_file::{OtherEntry, RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord, Seal, TermRun};
+use super::raft_log_file::{NonBatchEntry, RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord, Seal, TermRun};
 use super::scan::{Scan, rewind};
-use super::segment::{Segment, Shape};
+use super::segment::{Segment, SegmentSummary};
 use super::view::LogView;
 use crate::disk::{self, Disk, OpenMode};
 use crate::entry::FlushPoint;
@@ -74,7 +74,7 @@ impl Opener<'_> {
         };
         let seal = *seal;
         let (others, terms) = sort_records(&file);
-        let shape = Shape::sealed(file.header, &seal, file.good_bytes, others.len() as u32);
+        let shape = SegmentSummary::sealed(file.header, &seal, file.good_bytes, others.len() as u32);
         self.log_bytes(&files, seal.log_bytes)?;
         if !self.has_good_index(&files, &shape)? {
             self.rebuild(&files, &shape, &seal, &others)?;
@@ -82,7 +82,7 @@ impl Opener<'_> {
         Ok(Segment { files, shape, others: Arc::new(others), terms })
     }
 
-    fn has_good_index(&self, files: &SegmentFiles, shape: &Shape) -> Result<bool, FilesError> {
+    fn has_good_index(&self, files: &SegmentFiles, shape: &SegmentSummary) -> Result<bool, FilesError> {
         let path = files.path(Part::Index);
         let check = || -> std::io::Result<bool> {
             let file = self.disk.open(&path, OpenMode::Read)?;
@@ -105,12 +105,12 @@ impl Opener<'_> {
     fn rebuild(
         &self,
         files: &SegmentFiles,
-        sealed: &Shape,
+        sealed: &SegmentSummary,
         seal: &Seal,
-        others: &[OtherEntry],
+        others: &[NonBatchEntry],
     ) -> Result<(), FilesError> {
         tracing::warn!(path = %files.path(Part::Index).display(), "segment index is missing or corrupt; rebuilding it");
-        let mut shape = Shape::empty(sealed.head);
+        let mut shape = SegmentSummary::empty(sealed.head);
         let index = self.scan(files, &mut shape, others, seal.log_bytes)?;
         // The rebuilt index may have a different number of entries, because the index interval may have
         // changed. All other fields must match the seal.
@@ -132,7 +132,7 @@ impl Opener<'_> {
         let (others, terms) = sort_records(&file);
         let log_bytes = self.log_bytes(&files, point.position)?;
 
-        let mut shape = Shape::empty(file.header);
+        let mut shape = SegmentSummary::empty(file.header);
         let kept = self.last_mark(&files, &mut shape, point.position, &terms)?;
         let others_before = shape.other_count as usize;
         if others.partition_point(|other| other.entry.index <= shape.last_index) != others_before {
@@ -158,7 +158,7 @@ impl Opener<'_> {
         // down startup.
         let may_be_stale = log_bytes.is_multiple_of(BLOCK as u64);
         if may_be_stale && end > point.position {
-            self.clear_between_placed(&files, point.position..end.min(log_bytes))?;
+            self.zero_between_direct_batches(&files, point.position..end.min(log_bytes))?;
         }
         if log_bytes > end {
             self.cut(&files, Part::Log, end, may_be_stale)?;
@@ -173,7 +173,7 @@ impl Opener<'_> {
     fn last_mark(
         &self,
         files: &SegmentFiles,
-        shape: &mut Shape,
+        shape: &mut SegmentSummary,
         end: u64,
         terms: &[TermRun],
     ) -> Result<u32, FilesError> {
@@ -211,8 +211,8 @@ impl Opener<'_> {
     fn scan(
         &self,
         files: &SegmentFiles,
-        shape: &mut Shape,
-        others: &[OtherEntry],
+        shape: &mut SegmentSummary,
+        others: &[NonBatchEntry],
         end: u64,
     ) -> Result<Vec<u8>, FilesError> {
         let log = self.view(files, end)?;
@@ -235,7 +235,7 @@ impl Opener<'_> {
     fn write_index(
         &self,
         files: &SegmentFiles,
-        shape: &Shape,
+        shape: &SegmentSummary,
         kept: u32,
         entries: &[u8],
         durably: bool,
@@ -260,7 +260,7 @@ impl Opener<'_> {
 
     /// Zeroes the parts of `range` that will be rewritten from the WAL, because they may hold stale bytes
     /// (core/docs/safety.md, rule 34).
-    fn clear_between_placed(&self, files: &SegmentFiles, range: Range<u64>) -> Result<(), FilesError> {
+    fn zero_between_direct_batches(&self, files: &SegmentFiles, range: Range<u64>) -> Result<(), FilesError> {
         let path = files.path(Part::Log);
         let clear = || {
             let file = self.disk.open(&path, OpenMode::ReadWrite)?;
@@ -298,7 +298,7 @@ impl Opener<'_> {
 fn check_end(
     files: &SegmentFiles,
     raft: &RaftFile,
-    shape: &Shape,
+    shape: &SegmentSummary,
     point: &FlushPoint,
 ) -> Result<(), FilesError> {
     if shape.last_index < point.index {
@@ -320,7 +320,7 @@ fn check_end(
 }
 
 /// Returns the non-batch entries and the term changes in a `.raft` file.
-pub(super) fn sort_records(file: &RaftFile) -> (Vec<OtherEntry>, Vec<TermRun>) {
+pub(super) fn sort_records(file: &RaftFile) -> (Vec<NonBatchEntry>, Vec<TermRun>) {
     let mut others = Vec::new();
     let mut terms: Vec<TermRun> = Vec::new();
     let mut note = |run: TermRun| {

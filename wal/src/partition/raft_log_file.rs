@@ -67,7 +67,7 @@ pub(super) struct RaftFileHeader {
 
 /// A non-batch entry and its position in the `.log` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct OtherEntry {
+pub(super) struct NonBatchEntry {
     pub(super) entry: LogEntry,
     pub(super) position: u64,
 }
@@ -98,7 +98,7 @@ pub(super) struct Seal {
 /// One record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RaftRecord {
-    Other(OtherEntry),
+    Other(NonBatchEntry),
     TermRun { run: TermRun, position: u64 },
     Seal(Seal),
 }
@@ -231,7 +231,7 @@ impl RaftRecord {
                 // Copied: a slice would keep the whole file in memory for one small entry.
                 let data = Bytes::copy_from_slice(&bytes[RECORD_BYTES..whole]);
                 let entry = LogEntry { index, term, kind, base_offset: offset, data };
-                Self::Other(OtherEntry { entry, position })
+                Self::Other(NonBatchEntry { entry, position })
             }
         };
         Some((record, whole))

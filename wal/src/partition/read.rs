@@ -16,8 +16,8 @@ use super::error::FilesError;
 use super::index::{IndexEntry, IndexReader};
 use super::jobs::{FileJob, Work};
 use super::names::{Part, SegmentFiles};
-use super::raft_log_file::OtherEntry;
-use super::segment::{NO_TIMESTAMP, Segment, Shape};
+use super::raft_log_file::NonBatchEntry;
+use super::segment::{NO_TIMESTAMP, Segment, SegmentSummary};
 use super::view::LogView;
 use super::walk::EntryWalk;
 use crate::batch::HEADER_BYTES;
@@ -51,9 +51,9 @@ pub struct ReadBatches {
 pub(super) struct SegmentView {
     pub(super) cache: Arc<FileCache>,
     pub(super) files: Arc<SegmentFiles>,
-    pub(super) shape: Shape,
+    pub(super) shape: SegmentSummary,
     pub(super) active: bool,
-    pub(super) others: Arc<Vec<OtherEntry>>,
+    pub(super) others: Arc<Vec<NonBatchEntry>>,
 }
 
 /// A position in a segment, with the Raft index and offset at that position.

@@ -7,7 +7,7 @@
 //!
 //! Usually a range is read once, by one lagging consumer. A read goes through the page cache instead in these
 //! cases:
-//! - The range is read for the third time ([`ReadPast`]). It is then cached for later readers. With two
+//! - The range is read for the third time ([`UncachedReadTracker`]). It is then cached for later readers. With two
 //!   readers, allocating the cache pages costs more than it saves; with three readers, it breaks even.
 //! - The bytes are already in the page cache. They are read through their mapping.
 //! - All buffers are in use. A slow client holds a buffer until its response is sent.
@@ -38,7 +38,7 @@ use crate::disk::{AlignedBuffer, BLOCK_BYTES, DiskFile};
 
 /// Minimum size of a read that bypasses the page cache. For a smaller read, waiting for the disk costs more
 /// than allocating the pages, and the page cache also loads the data that follows.
-pub(super) const READ_PAST_BYTES_MIN: usize = 256 << 10;
+pub(super) const UNCACHED_READ_BYTES_MIN: usize = 256 << 10;
 /// Size of one disk read, including the padding to block boundaries at both ends: one huge page on most
 /// machines.
 const BUFFER_BYTES: usize = 2 << 20;
@@ -51,7 +51,7 @@ const BUFFERS_KEPT_MAX: usize = 4;
 const AHEAD_MAX: usize = 8;
 /// Number of other reads after which an unrequested read-ahead piece may be discarded.
 const AHEAD_READS_MAX: u64 = 64;
-/// Size of the units that [`ReadPast`] tracks, with two bits each.
+/// Size of the units that [`UncachedReadTracker`] tracks, with two bits each.
 const UNIT_BYTES: usize = 64 << 10;
 /// Number of units that one `u64` word tracks.
 const UNITS_PER_WORD: usize = 32;
@@ -59,9 +59,9 @@ const UNITS_PER_WORD: usize = 32;
 /// Tracks how often each part of a file has been read bypassing the page cache since the file was mapped:
 /// never, once or more than once.
 #[derive(Default)]
-pub(super) struct ReadPast(OnceLock<Box<[AtomicU64]>>);
+pub(super) struct UncachedReadTracker(OnceLock<Box<[AtomicU64]>>);
 
-impl ReadPast {
+impl UncachedReadTracker {
     /// Records a read of `range` in a file of `file_bytes` bytes.
     fn note(&self, range: &Range<u64>, file_bytes: usize) {
         let words = self.0.get_or_init(|| {
@@ -187,7 +187,7 @@ impl ReadBuffers {
             let range = &piece.loaded.range;
             let end = range.end.min(wanted.end);
             let at_hand = end.saturating_sub(wanted.start);
-            let is_enough = end == wanted.end || at_hand >= READ_PAST_BYTES_MIN as u64;
+            let is_enough = end == wanted.end || at_hand >= UNCACHED_READ_BYTES_MIN as u64;
             piece.segment == segment && range.contains(&wanted.start) && is_enough
         })?;
         let loaded = ahead.pieces[place].loaded.clone();
@@ -258,7 +258,7 @@ pub(super) struct Wanted<'a> {
 impl Wanted<'_> {
     /// Reads the range bypassing the page cache. Returns `None` if it is better read through the mapping.
     pub(super) fn load(self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> Option<Loaded> {
-        if self.range.end - self.range.start < READ_PAST_BYTES_MIN as u64 {
+        if self.range.end - self.range.start < UNCACHED_READ_BYTES_MIN as u64 {
             return None;
         }
         let ahead = self.buffers.take_ahead(self.segment, &self.range);
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn only_ranges_read_twice_are_known() {
-        let read_past = ReadPast::default();
+        let read_past = UncachedReadTracker::default();
         const READ: u64 = 1 << 20;
         let file_bytes = 10 << 20;
         for reader in 1..=2 {

@@ -19,7 +19,7 @@ use super::open::Listing;
 use super::open_segment::{Opener, sort_records};
 use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord};
 use super::scan::Scan;
-use super::segment::Shape;
+use super::segment::SegmentSummary;
 use super::{FileLimits, FileStore, PartitionIdentity, PartitionLog};
 use crate::batch::BatchInfo;
 use crate::disk::{self, Disk, OpenMode, replace_file};
@@ -173,7 +173,7 @@ struct Walk<'a> {
     to: SalvageTo,
     found: Salvaged,
     /// The summary of the last segment that survives.
-    before: Option<Shape>,
+    before: Option<SegmentSummary>,
 }
 
 impl Walk<'_> {
@@ -217,7 +217,7 @@ impl Walk<'_> {
         let view = opener.view(&files, should.min(have))?;
         let mut scan = Scan {
             log: view,
-            shape: Shape::empty(file.header),
+            shape: SegmentSummary::empty(file.header),
             others: &others,
             index_interval_bytes: u32::MAX,
             exact: Some(&terms),
@@ -229,7 +229,7 @@ impl Walk<'_> {
         let mut shape = scan.shape;
         shape.raft_bytes = file.good_bytes;
         if let Err(error) = walked {
-            let kept = match self.knows_indexes(&file, &files.path(Part::Raft), active)? {
+            let kept = match self.has_all_raft_records(&file, &files.path(Part::Raft), active)? {
                 true => Some(shape),
                 false => self.up_to_last_record(base, &file)?,
             };
@@ -252,7 +252,7 @@ impl Walk<'_> {
 
     /// Returns whether the `.raft` file is certain to hold all its records. This matters because each
     /// non-batch entry takes a Raft index, and so shifts the indexes of the batches after it.
-    fn knows_indexes(&self, file: &RaftFile, path: &Path, active: bool) -> Result<bool, FilesError> {
+    fn has_all_raft_records(&self, file: &RaftFile, path: &Path, active: bool) -> Result<bool, FilesError> {
         if matches!(file.records.last(), Some(RaftRecord::Seal(_))) {
             return Ok(true);
         }
@@ -273,7 +273,7 @@ impl Walk<'_> {
     fn check_end(
         &mut self,
         base: KafkaOffset,
-        shape: Shape,
+        shape: SegmentSummary,
         seal: Option<(RaftIndex, KafkaOffset)>,
         file: &RaftFile,
         active: bool,
@@ -301,7 +301,7 @@ impl Walk<'_> {
             // The newest segment has no seal and there is no checkpoint, so accept the end that the scan
             // found.
             None if self.to == SalvageTo::End
-                && self.knows_indexes(file, &self.raft_path(base), active)? =>
+                && self.has_all_raft_records(file, &self.raft_path(base), active)? =>
             {
                 self.keep(base, shape);
                 Ok(true)
@@ -318,7 +318,11 @@ impl Walk<'_> {
 
     /// Returns the segment up to the last valid record of its `.raft` file. All Raft indexes before that
     /// record are known.
-    fn up_to_last_record(&self, base: KafkaOffset, file: &RaftFile) -> Result<Option<Shape>, FilesError> {
+    fn up_to_last_record(
+        &self,
+        base: KafkaOffset,
+        file: &RaftFile,
+    ) -> Result<Option<SegmentSummary>, FilesError> {
         let position = file.records.iter().rev().find_map(|record| match record {
             RaftRecord::Other(other) => Some(other.position),
             RaftRecord::TermRun { position, .. } => Some(*position),
@@ -330,7 +334,7 @@ impl Walk<'_> {
         let view = opener.view(&opener.files(), position)?;
         let mut scan = Scan {
             log: view,
-            shape: Shape::empty(file.header),
+            shape: SegmentSummary::empty(file.header),
             others: &others,
             index_interval_bytes: u32::MAX,
             exact: Some(&terms),
@@ -381,7 +385,7 @@ impl Walk<'_> {
     fn ends_with(
         &mut self,
         error: FilesError,
-        kept: Option<(KafkaOffset, Shape)>,
+        kept: Option<(KafkaOffset, SegmentSummary)>,
     ) -> Result<bool, FilesError> {
         match error {
             FilesError::Version { .. } | FilesError::Identity { .. } => return Err(error),
@@ -404,7 +408,7 @@ impl Walk<'_> {
         Ok(nothing_yet)
     }
 
-    fn keep(&mut self, base: KafkaOffset, shape: Shape) {
+    fn keep(&mut self, base: KafkaOffset, shape: SegmentSummary) {
         self.found.segments.push((base, shape.log_bytes));
         self.before = Some(shape);
     }

@@ -3,8 +3,8 @@
 use super::append::index_entry;
 use super::error::FilesError;
 use super::index::IndexEntry;
-use super::raft_log_file::{COMPACTED, OtherEntry, TermRun};
-use super::segment::Shape;
+use super::raft_log_file::{COMPACTED, NonBatchEntry, TermRun};
+use super::segment::SegmentSummary;
 use super::view::LogView;
 use crate::entry::EntryKind;
 use crate::types::{KafkaOffset, RaftIndex, Term};
@@ -13,9 +13,9 @@ use crate::types::{KafkaOffset, RaftIndex, Term};
 pub(super) struct Scan<'a> {
     pub(super) log: LogView,
     /// The summary of the part of the segment that has been scanned so far.
-    pub(super) shape: Shape,
+    pub(super) shape: SegmentSummary,
     /// The non-batch entries from the current position on.
-    pub(super) others: &'a [OtherEntry],
+    pub(super) others: &'a [NonBatchEntry],
     pub(super) index_interval_bytes: u32,
     /// The terms from the `.raft` file; set only for a repair. If set, each batch's leader epoch must match
     /// these terms, and offsets must have no gaps. These checks are needed because a batch's checksum covers
@@ -112,7 +112,7 @@ impl Scan<'_> {
 
 /// Resets `shape` to the segment's state just before the batch to which the index entry `mark` points.
 /// `number` is the number of index entries up to and including `mark`.
-pub(super) fn rewind(shape: &mut Shape, number: u32, mark: &IndexEntry, term_before: Term) {
+pub(super) fn rewind(shape: &mut SegmentSummary, number: u32, mark: &IndexEntry, term_before: Term) {
     shape.last_index = RaftIndex(mark.index.0 - 1);
     shape.last_term = term_before;
     shape.next_offset = mark.offset;

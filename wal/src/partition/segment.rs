@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::index::IndexOrigin;
 use super::names::SegmentFiles;
-use super::raft_log_file::{OtherEntry, RaftFileHeader, Seal, TermRun};
+use super::raft_log_file::{NonBatchEntry, RaftFileHeader, Seal, TermRun};
 use crate::types::{KafkaOffset, RaftIndex, Term};
 
 /// The timestamp of a segment that has no timestamps.
@@ -17,7 +17,7 @@ pub(super) const NO_TIMESTAMP: i64 = -1;
 /// The numeric summary of a segment. Plain data, so that an append can modify a copy that takes effect when
 /// its job is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Shape {
+pub(super) struct SegmentSummary {
     /// The header of the `.raft` file: base offset, first index, preceding term and creation time.
     pub(super) head: RaftFileHeader,
     pub(super) last_index: RaftIndex,
@@ -36,7 +36,7 @@ pub(super) struct Shape {
     pub(super) appended_ms: i64,
 }
 
-impl Shape {
+impl SegmentSummary {
     /// Returns the summary of an empty segment.
     pub(super) fn empty(head: RaftFileHeader) -> Self {
         Self {
@@ -101,9 +101,9 @@ impl Shape {
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) files: Arc<SegmentFiles>,
-    pub(super) shape: Shape,
+    pub(super) shape: SegmentSummary,
     /// The non-batch entries, in index order. Shared with the reads in flight.
-    pub(super) others: Arc<Vec<OtherEntry>>,
+    pub(super) others: Arc<Vec<NonBatchEntry>>,
     /// The terms that begin in this segment.
     pub(super) terms: Vec<TermRun>,
 }

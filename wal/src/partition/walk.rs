@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::error::FilesError;
-use super::raft_log_file::OtherEntry;
+use super::raft_log_file::NonBatchEntry;
 use super::read::{Cursor, SegmentView};
 use super::view::LogView;
 use crate::batch::BatchInfo;
@@ -16,7 +16,7 @@ pub(super) struct EntryWalk<'a> {
     view: &'a SegmentView,
     log: LogView,
     cursor: Cursor,
-    others: &'a [OtherEntry],
+    others: &'a [NonBatchEntry],
     /// An empty batch may represent several entries. This is the number of them that the walk has already
     /// passed for the batch at the cursor.
     passed: u64,

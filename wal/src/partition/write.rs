@@ -8,7 +8,7 @@ use super::append_job::snapshot_path;
 use super::error::FilesError;
 use super::jobs::{FileDone, FileJob, SnapshotJob, SyncJob, Work};
 use super::names::{self, Part, SegmentFiles};
-use super::segment::{Segment, Shape};
+use super::segment::{Segment, SegmentSummary};
 use super::{PartitionLog, RollPolicy};
 use crate::entry::{FlushPoint, LogEntry, LogStart};
 use crate::placing::PlacedBehind;
@@ -293,7 +293,7 @@ impl PartitionLog {
                 self.allocated_to = planned.files.stale_to();
                 self.placed = PlacedBehind::default();
             }
-            let before = if planned.created { Shape::empty(planned.shape.head) } else { self.end() };
+            let before = if planned.created { SegmentSummary::empty(planned.shape.head) } else { self.end() };
             self.dirty.epochs |= !planned.new_terms.is_empty();
             self.dirty.names |= planned.created;
             self.mark_dirty(&planned, &before);
@@ -310,7 +310,7 @@ impl PartitionLog {
         }
     }
 
-    fn mark_dirty(&mut self, planned: &PlannedSegment, before: &Shape) {
+    fn mark_dirty(&mut self, planned: &PlannedSegment, before: &SegmentSummary) {
         let shape = &planned.shape;
         let known = self.dirty.segments.iter().position(|dirty| dirty.files.id == planned.files.id);
         let number = known.unwrap_or_else(|| {

@@ -27,7 +27,7 @@ use crate::entry::{EntryKind, LogEntry};
 use crate::frame::{BATCH_HEADER, BLOCK};
 use crate::partition::end_mark;
 use crate::planted::{Bug, is_planted};
-use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, TurnNumber};
+use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, WalWriteNumber};
 
 #[cfg(test)]
 mod tests;
@@ -161,7 +161,7 @@ impl Ground {
 struct Ended;
 
 #[derive(Debug, Default)]
-struct GroupPlaces {
+struct GroupDirectWrites {
     ground: Option<Ground>,
     /// The base offset of the segment that received the last direct write, and the position in that segment
     /// from which no block has been written directly.
@@ -170,17 +170,17 @@ struct GroupPlaces {
     placed: VecDeque<Placed>,
     /// The end position of the replaced batches, and the number of the WAL write that replaces them. The
     /// number is `None` until the replacing entry is assigned to a WAL write.
-    replaced: Option<(u64, Option<TurnNumber>)>,
+    replaced: Option<(u64, Option<WalWriteNumber>)>,
 }
 
 /// The direct-write state of all Raft groups of a shard.
 #[derive(Debug, Default)]
-pub(crate) struct Places {
-    groups: BTreeMap<RaftGroupId, GroupPlaces>,
+pub(crate) struct DirectWriteTracker {
+    groups: BTreeMap<RaftGroupId, GroupDirectWrites>,
 }
 
 /// A batch that is to be written directly.
-pub(crate) struct Placing {
+pub(crate) struct PlannedDirectWrite {
     pub(crate) place: Place,
     pub(crate) file: Arc<PlacedFile>,
     /// Number of zero bytes to write after the batch's middle, in whole blocks (core/docs/safety.md, rule
@@ -188,10 +188,15 @@ pub(crate) struct Placing {
     pub(crate) zeros_len: usize,
 }
 
-impl Places {
+impl DirectWriteTracker {
     /// Records that an entry is appended, and returns the location of its direct write. Returns `None` if the
     /// whole entry goes through the WAL, as batches shorter than `bytes_min` always do.
-    pub(crate) fn put(&mut self, group: RaftGroupId, entry: &LogEntry, bytes_min: usize) -> Option<Placing> {
+    pub(crate) fn put(
+        &mut self,
+        group: RaftGroupId,
+        entry: &LogEntry,
+        bytes_min: usize,
+    ) -> Option<PlannedDirectWrite> {
         let own = self.groups.get_mut(&group)?;
         // Remove the batches that this entry replaces.
         while let Some(replaced) = own.placed.back().copied().filter(|last| last.index >= entry.index) {
@@ -213,12 +218,16 @@ impl Places {
         let mark = end_mark(place.end(), ground.stale_to);
         own.fresh.1 = if mark.is_empty() { middle.end } else { mark.end };
         own.placed.push_back(Placed { index: entry.index, place });
-        Some(Placing { place, file: ground.file.clone(), zeros_len: (own.fresh.1 - middle.end) as usize })
+        Some(PlannedDirectWrite {
+            place,
+            file: ground.file.clone(),
+            zeros_len: (own.fresh.1 - middle.end) as usize,
+        })
     }
 
     /// Records that the last appended entry is part of WAL write `turn`. The batches that it replaced stay
     /// live until that write is durable.
-    pub(crate) fn put_with(&mut self, group: RaftGroupId, turn: TurnNumber) {
+    pub(crate) fn put_with(&mut self, group: RaftGroupId, turn: WalWriteNumber) {
         if let Some((_, by @ None)) = self.groups.get_mut(&group).and_then(|own| own.replaced.as_mut()) {
             *by = Some(turn);
         }
@@ -267,12 +276,15 @@ impl Places {
     pub(crate) fn restore(&mut self, group: RaftGroupId, placed: Vec<Placed>) {
         let Some(last) = placed.last().map(|last| last.place) else { return };
         let fresh = (last.segment_base, last.end().next_multiple_of(BLOCK as u64));
-        self.groups.insert(group, GroupPlaces { fresh, placed: placed.into(), ..GroupPlaces::default() });
+        self.groups.insert(
+            group,
+            GroupDirectWrites { fresh, placed: placed.into(), ..GroupDirectWrites::default() },
+        );
     }
 
     /// Returns the directly written batches that write-behind has not completed yet. `durable` is the number
     /// of the newest durable WAL write.
-    pub(crate) fn placed(&self, group: RaftGroupId, durable: TurnNumber) -> PlacedBehind {
+    pub(crate) fn placed(&self, group: RaftGroupId, durable: WalWriteNumber) -> PlacedBehind {
         let Some(own) = self.groups.get(&group) else { return PlacedBehind::default() };
         let replaced = own.replaced.filter(|(_, by)| by.is_none_or(|turn| turn > durable));
         PlacedBehind::new(own.placed.iter().copied().collect(), replaced.map_or(0, |(end, _)| end))

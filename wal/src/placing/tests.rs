@@ -18,7 +18,7 @@ use crate::planted::{Bug, plant};
 use crate::recovery::{EntryFrame, EntryLocation, EntryReader, recover};
 use crate::shard_wal::rig::small_config;
 use crate::shard_wal::{GroupProgress, PARTITIONS, ShardWal, TurnWrite, WalConfig, write_turn_blocking};
-use crate::types::{Term, TurnNumber};
+use crate::types::{Term, WalWriteNumber};
 
 const GROUP: RaftGroupId = RaftGroupId(7);
 const DATA: &str = "/data";
@@ -54,10 +54,10 @@ struct Life {
     term: Term,
     committed: RaftIndex,
     /// The Raft log after each WAL write.
-    after: BTreeMap<TurnNumber, Vec<LogEntry>>,
+    after: BTreeMap<WalWriteNumber, Vec<LogEntry>>,
     in_flight: Option<TurnWrite>,
     /// The WAL write of the checkpoint that refers to the active segment, and that segment's base offset.
-    checkpoint: Option<(TurnNumber, KafkaOffset)>,
+    checkpoint: Option<(WalWriteNumber, KafkaOffset)>,
     rng: SmallRng,
     /// Number of direct writes.
     placed: usize,
@@ -69,7 +69,7 @@ impl Life {
     fn begin(
         disk: SimDisk,
         seed: u64,
-        known: &mut BTreeMap<TurnNumber, Vec<LogEntry>>,
+        known: &mut BTreeMap<WalWriteNumber, Vec<LogEntry>>,
         committed: RaftIndex,
     ) -> Result<Self, Stopped> {
         let config = config();
@@ -203,7 +203,7 @@ impl Life {
             write_turn_blocking(&self.disk, &turn).map_err(|_| Stopped)?;
             self.wal.turn_done(turn.turn);
             self.after = self.after.split_off(
-                &self.after.range(..=turn.turn).next_back().map_or(TurnNumber(0), |(turn, _)| *turn),
+                &self.after.range(..=turn.turn).next_back().map_or(WalWriteNumber(0), |(turn, _)| *turn),
             );
         }
         while let Some(job) = self.wal.next_job(u64::MAX / 2) {

@@ -32,7 +32,8 @@ mod transactions;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::producer::{
-    AppliedBatch, Flying, InFlight, NO_PRODUCER_EPOCH, Producer, SequenceRange, push_sparingly,
+    AppliedBatch, InFlight, InFlightKind, NO_PRODUCER_EPOCH, Producer, SequenceRange,
+    push_with_exact_capacity,
 };
 pub use self::snapshot::SnapshotError;
 use self::transactions::Admission;
@@ -278,7 +279,7 @@ impl ProducerTable {
         if is_transactional {
             self.admissions.remove(&info.producer_id);
         }
-        let what = Flying::Batch {
+        let what = InFlightKind::Batch {
             sequences: SequenceRange::of(info),
             base_offset: info.base_offset,
             timestamp: info.max_timestamp,
@@ -292,7 +293,7 @@ impl ProducerTable {
             assert!(*newest < flying.index, "proposed at index {}, after one at {newest}", flying.index);
         }
         self.in_flight.insert(flying.index, producer_id);
-        push_sparingly(&mut self.producer_mut(producer_id).in_flight, flying);
+        push_with_exact_capacity(&mut self.producer_mut(producer_id).in_flight, flying);
     }
 
     /// Applies a committed batch. Called on every replica in log order, including during replay. `wall_ms` is

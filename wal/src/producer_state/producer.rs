@@ -51,11 +51,11 @@ pub(super) struct InFlight {
     pub(super) epoch: i16,
     pub(super) index: RaftIndex,
     pub(super) term: Term,
-    pub(super) what: Flying,
+    pub(super) what: InFlightKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flying {
+pub(super) enum InFlightKind {
     Batch {
         /// `None` for transactional offset commits.
         sequences: Option<SequenceRange>,
@@ -133,8 +133,8 @@ impl Producer {
         let epoch = self.newest_epoch();
         let of_epoch = self.in_flight.iter().rev().take_while(|flying| flying.epoch == epoch);
         let mut flying = of_epoch.filter_map(|flying| match flying.what {
-            Flying::Batch { sequences, .. } => sequences,
-            Flying::Marker(_) => None,
+            InFlightKind::Batch { sequences, .. } => sequences,
+            InFlightKind::Marker(_) => None,
         });
         let applied = || self.batches.back().filter(|_| self.epoch == epoch).map(|batch| batch.sequences);
         flying.next().or_else(applied)
@@ -148,8 +148,8 @@ impl Producer {
     /// Whether a transaction will be open once all in-flight entries are applied.
     pub(super) fn is_in_transaction(&self) -> bool {
         let newest = self.in_flight.iter().rev().find_map(|flying| match flying.what {
-            Flying::Marker(_) => Some(false),
-            Flying::Batch { is_transactional, .. } => is_transactional.then_some(true),
+            InFlightKind::Marker(_) => Some(false),
+            InFlightKind::Batch { is_transactional, .. } => is_transactional.then_some(true),
         });
         newest.unwrap_or(self.transaction_start.is_some())
     }
@@ -157,8 +157,8 @@ impl Producer {
     /// Returns the epoch of the newest coordinator that has ended one of this producer's transactions.
     pub(super) fn newest_coordinator_epoch(&self) -> i32 {
         let newest = self.in_flight.iter().rev().find_map(|flying| match flying.what {
-            Flying::Marker(marker) => Some(marker.coordinator_epoch),
-            Flying::Batch { .. } => None,
+            InFlightKind::Marker(marker) => Some(marker.coordinator_epoch),
+            InFlightKind::Batch { .. } => None,
         });
         newest.unwrap_or(self.coordinator_epoch)
     }
@@ -177,7 +177,7 @@ impl Producer {
         // Newest first, because a retry nearly always repeats a recent batch.
         let in_flight = self.in_flight.iter().rev();
         for flying in in_flight.take_while(|flying| flying.epoch == info.producer_epoch) {
-            if let Flying::Batch { sequences, base_offset, timestamp, .. } = flying.what
+            if let InFlightKind::Batch { sequences, base_offset, timestamp, .. } = flying.what
                 && sequences == wanted
             {
                 let (index, term) = (flying.index, flying.term);
@@ -205,13 +205,13 @@ impl Producer {
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
-        push_sparingly(&mut self.batches, batch);
+        push_with_exact_capacity(&mut self.batches, batch);
     }
 }
 
 /// Appends to a producer's queue. The first push reserves capacity for only one element. This saves memory
 /// when there are a million producers, because most of them then send only one batch.
-pub(super) fn push_sparingly<T>(queue: &mut VecDeque<T>, element: T) {
+pub(super) fn push_with_exact_capacity<T>(queue: &mut VecDeque<T>, element: T) {
     if queue.capacity() == 0 {
         queue.reserve_exact(1);
     }

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::ProducerTable;
-use super::producer::{Flying, InFlight, Producer};
+use super::producer::{InFlight, InFlightKind, Producer};
 use crate::batch::BatchInfo;
 use crate::planted::{Bug, is_planted};
 use crate::records::Marker;
@@ -142,7 +142,7 @@ impl ProducerTable {
         if !self.admissions.get(&info.producer_id).is_some_and(is_next) {
             self.admissions.remove(&info.producer_id);
         }
-        let flying = InFlight { epoch: info.producer_epoch, index, term, what: Flying::Marker(marker) };
+        let flying = InFlight { epoch: info.producer_epoch, index, term, what: InFlightKind::Marker(marker) };
         self.push_in_flight(info.producer_id, flying);
     }
 
@@ -150,8 +150,9 @@ impl ProducerTable {
     #[must_use]
     pub fn has_marker_in_flight(&self) -> bool {
         let mut producers = self.in_flight.values().filter_map(|id| self.producers.get(id));
-        producers
-            .any(|producer| producer.in_flight.iter().any(|flying| matches!(flying.what, Flying::Marker(_))))
+        producers.any(|producer| {
+            producer.in_flight.iter().any(|flying| matches!(flying.what, InFlightKind::Marker(_)))
+        })
     }
 
     /// Applies a committed marker, which ends the producer's transaction.

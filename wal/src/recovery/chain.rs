@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::groups::GroupBuilder;
-use super::placed::{Whole, read_placed};
+use super::placed::{Whole, read_direct_batch};
 use super::scan::{Found, ScannedFrame, SegmentScan};
-use super::{DamagedGroups, LiveSegment, Recovered, Slot};
+use super::{CorruptGroups, LiveSegment, Recovered, Slot};
 use crate::disk::Disk;
 use crate::frame::{
     BLOCK, FIRST_TURN, FrameKind, OpenedSegment, PlacedBatch, TurnInfo, WalIdentity, decode_opened,
 };
 use crate::planted::{Bug, is_planted};
-use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
+use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 
 /// A slot with a valid header.
 #[derive(Clone, Copy)]
@@ -36,14 +36,14 @@ struct Replay<'a> {
     partitions: (&'a dyn Disk, &'a Path),
     sound: BTreeMap<WalSeq, Sound<'a>>,
     builder: GroupBuilder,
-    damage: DamagedGroups,
+    damage: CorruptGroups,
     live: Vec<LiveSegment>,
     /// Losses that a later startup could not detect from the segments in `live` alone. Each item holds the
     /// number of live segments before the loss and, if known, the sequence number of the missing segment.
     gaps: Vec<(usize, Option<WalSeq>)>,
-    last: TurnNumber,
+    last: WalWriteNumber,
     /// The highest WAL write number in any valid write header, including the headers of torn writes.
-    newest_seen: TurnNumber,
+    newest_seen: WalWriteNumber,
     torn_tail: bool,
 }
 
@@ -54,11 +54,11 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         partitions,
         sound: BTreeMap::new(),
         builder: GroupBuilder::default(),
-        damage: DamagedGroups::default(),
+        damage: CorruptGroups::default(),
         live: Vec::new(),
         gaps: Vec::new(),
-        last: TurnNumber(0),
-        newest_seen: TurnNumber(0),
+        last: WalWriteNumber(0),
+        newest_seen: WalWriteNumber(0),
         torn_tail: false,
     };
     let mut oldest_live = WalSeq(0);
@@ -70,7 +70,9 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
             .insert(info.sequence, Sound { slot, len: info.len, has_places: info.has_places })
             .is_some()
         {
-            replay.damage.damage_all(format!("two segments have the sequence number {}", info.sequence));
+            replay
+                .damage
+                .mark_all_corrupt(format!("two segments have the sequence number {}", info.sequence));
         }
     }
     let newest_claimed = slots.iter().filter_map(|slot| slot.claimed).max();
@@ -92,7 +94,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         slots: Vec::new(),
         ledger,
         next_sequence: WalSeq(unused.0.saturating_add(is_taken.into())),
-        next_turn: TurnNumber(replay.newest_seen.max(replay.last).0.saturating_add(1)),
+        next_turn: WalWriteNumber(replay.newest_seen.max(replay.last).0.saturating_add(1)),
     }
 }
 
@@ -122,7 +124,7 @@ impl Replay<'_> {
 
     /// Records a loss after the segments replayed so far.
     fn gap(&mut self, reason: String) {
-        self.damage.damage_all(reason);
+        self.damage.mark_all_corrupt(reason);
         self.gaps.push((self.live.len(), None));
     }
 
@@ -152,7 +154,7 @@ impl Replay<'_> {
     fn accepted_segment(&mut self, accepted: &OpenedSegment) {
         let sequence = accepted.sequence;
         let Some(&sound) = self.sound.get(&sequence) else {
-            self.damage.damage_all(format!(
+            self.damage.mark_all_corrupt(format!(
                 "segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
                      found"
             ));
@@ -160,14 +162,14 @@ impl Replay<'_> {
             return;
         };
         let live = sound.live(sequence, accepted.end.min(sound.len));
-        self.replay_segment(live, sound, TurnNumber(u64::MAX));
+        self.replay_segment(live, sound, WalWriteNumber(u64::MAX));
         self.live.push(live);
     }
 
     /// Replays a segment written since the last recovery, and returns its successor.
     fn segment_and_successor(&mut self, sequence: WalSeq) -> Option<WalSeq> {
         let sound = self.sound[&sequence];
-        let marks: Vec<(WalSeq, TurnNumber)> = self
+        let marks: Vec<(WalSeq, WalWriteNumber)> = self
             .sound
             .range(WalSeq(sequence.0.saturating_add(1))..)
             .map(|(&later, sound)| {
@@ -197,14 +199,19 @@ impl Replay<'_> {
     /// Replays the WAL writes of a segment up to `live.end`. `durable` is the newest WAL write that was
     /// durable according to other segments. Returns the position where the valid data ends, and whether the
     /// data ends with an end frame.
-    fn replay_segment(&mut self, live: LiveSegment, sound: Sound<'_>, durable: TurnNumber) -> (u64, bool) {
+    fn replay_segment(
+        &mut self,
+        live: LiveSegment,
+        sound: Sound<'_>,
+        durable: WalWriteNumber,
+    ) -> (u64, bool) {
         let mut scan = SegmentScan::new(sound.slot.file.as_ref(), &self.identity, live.sequence, live.end);
-        let accepted = durable == TurnNumber(u64::MAX);
+        let accepted = durable == WalWriteNumber(u64::MAX);
         let mut position = FIRST_TURN;
         loop {
             let found = match scan.look(position, self.last) {
                 Found::Whole(turn) if live.has_places && !accepted && durable < turn.turn => {
-                    self.with_placed(&scan, position, turn)
+                    self.verify_direct_batches(&scan, position, turn)
                 }
                 found => found,
             };
@@ -223,7 +230,7 @@ impl Replay<'_> {
                         self.torn_tail = true;
                         return (position, false);
                     }
-                    self.damage_turn(live, turn, groups);
+                    self.mark_write_corrupt(live, turn, groups);
                     if self.apply(&scan, live, position, turn) {
                         return (after, true);
                     }
@@ -233,8 +240,8 @@ impl Replay<'_> {
                 Found::Nothing => self.skip_to_later(&scan, live, position, durable),
                 Found::Unreadable(error) => {
                     let reason = format!("segment {} cannot be read at {position}: {error}", live.sequence);
-                    self.damage.damage_all(reason);
-                    let later = scan.later_turn(position + BLOCK as u64, self.last).ok().flatten();
+                    self.damage.mark_all_corrupt(reason);
+                    let later = scan.find_later_write(position + BLOCK as u64, self.last).ok().flatten();
                     if later.is_none() && !accepted {
                         self.gaps.push((self.live.len() + 1, None));
                     }
@@ -250,7 +257,7 @@ impl Replay<'_> {
 
     /// Verifies the directly written batches of a WAL write whose frames are all valid. If the next WAL write
     /// exists, the batches were durable and need no check.
-    fn with_placed(&self, scan: &SegmentScan<'_>, position: u64, turn: TurnInfo) -> Found {
+    fn verify_direct_batches(&self, scan: &SegmentScan<'_>, position: u64, turn: TurnInfo) -> Found {
         let is_placed = |frame: &ScannedFrame<'_>| frame.info.kind == FrameKind::Placed;
         if !scan.frames(position, turn).any(|frame| is_placed(&frame))
             || scan.is_followed(position + turn.padded_len(), turn.turn)
@@ -273,8 +280,8 @@ impl Replay<'_> {
         }
         let mut missing = Vec::new();
         for frame in counts.values() {
-            let read =
-                PlacedBatch::decode(frame.payload).map(|batch| read_placed(disk, partitions, &batch, true));
+            let read = PlacedBatch::decode(frame.payload)
+                .map(|batch| read_direct_batch(disk, partitions, &batch, true));
             match read {
                 // A missing file means that the partition was deleted; its removal frame may be in the next
                 // WAL write. An unreadable file is corruption of that partition only, and is detected when
@@ -295,38 +302,38 @@ impl Replay<'_> {
         scan: &SegmentScan<'_>,
         live: LiveSegment,
         position: u64,
-        durable: TurnNumber,
+        durable: WalWriteNumber,
     ) -> Option<u64> {
-        let later = self.later(scan, position, TurnNumber(self.last.0.saturating_add(1)));
+        let later = self.later(scan, position, WalWriteNumber(self.last.0.saturating_add(1)));
         if later.is_some() || durable > self.last {
             let after = self.last;
             let reason = format!(
                 "segment {}: the WAL write after write {after}, at position {position}, is corrupt",
                 live.sequence
             );
-            self.damage.damage_all(reason);
+            self.damage.mark_all_corrupt(reason);
         }
         later
     }
 
     /// Returns the position of a WAL write at or after `from` whose durable mark shows that write `turn` was
     /// durable.
-    fn later(&mut self, scan: &SegmentScan<'_>, from: u64, turn: TurnNumber) -> Option<u64> {
-        match scan.later_turn(from, TurnNumber(turn.0.saturating_sub(1))) {
+    fn later(&mut self, scan: &SegmentScan<'_>, from: u64, turn: WalWriteNumber) -> Option<u64> {
+        match scan.find_later_write(from, WalWriteNumber(turn.0.saturating_sub(1))) {
             Ok(position) => position,
             Err(error) => {
                 let reason = format!("segment {} cannot be read beyond {from}: {error}", scan.sequence);
-                self.damage.damage_all(reason);
+                self.damage.mark_all_corrupt(reason);
                 None
             }
         }
     }
 
-    fn damage_turn(&mut self, live: LiveSegment, turn: TurnInfo, groups: Option<Vec<RaftGroupId>>) {
+    fn mark_write_corrupt(&mut self, live: LiveSegment, turn: TurnInfo, groups: Option<Vec<RaftGroupId>>) {
         let reason = format!("WAL write {} in segment {} is corrupt", turn.turn, live.sequence);
         match groups {
             Some(groups) => groups.into_iter().for_each(|group| self.damage.damage(group, reason.clone())),
-            None => self.damage.damage_all(reason),
+            None => self.damage.mark_all_corrupt(reason),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::frame::{
     BLOCK, FIRST_TURN, FrameKind, HeaderFault, PlacedBatch, SegmentHeader, decode_checkpoint, decode_state,
 };
 use crate::records::{Detail, write_records};
-use crate::types::TurnNumber;
+use crate::types::WalWriteNumber;
 
 /// Why a dump ended early.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub fn dump_segment(
     .map_err(failed)?;
     let limit = file.len().map_err(failed)?.min(info.len);
     let mut scan = SegmentScan::new(&*file, &owner, info.sequence, limit);
-    let (mut position, mut last) = (FIRST_TURN, TurnNumber(0));
+    let (mut position, mut last) = (FIRST_TURN, WalWriteNumber(0));
     loop {
         let turn = match scan.look(position, last) {
             Found::Whole(turn) => turn,

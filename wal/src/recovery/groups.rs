@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::scan::ScannedFrame;
-use super::{DamagedGroups, EntryLocation, LiveSegment, RecoveredGroup};
+use super::{CorruptGroups, EntryLocation, LiveSegment, RecoveredGroup};
 use crate::entry::{FlushPoint, GroupState, LogStart};
 use crate::frame::{FrameKind, PlacedBatch, decode_checkpoint, decode_state};
 use crate::placing::Place;
 use crate::shard_wal::ledger::Ledger;
-use crate::types::{RaftGroupId, RaftIndex, TurnNumber};
+use crate::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 #[derive(Debug, Default)]
 struct Building {
@@ -43,9 +43,9 @@ impl GroupBuilder {
     pub(super) fn apply(
         &mut self,
         segment: &LiveSegment,
-        turn: TurnNumber,
+        turn: WalWriteNumber,
         frame: &ScannedFrame<'_>,
-        damage: &mut DamagedGroups,
+        damage: &mut CorruptGroups,
     ) {
         let group = frame.info.group;
         match frame.info.kind {
@@ -77,7 +77,9 @@ impl GroupBuilder {
             }
             FrameKind::Checkpoint => match decode_checkpoint(frame.payload) {
                 Ok(points) => self.checkpoint(points),
-                Err(error) => damage.damage_all(format!("invalid checkpoint in WAL write {turn}: {error}")),
+                Err(error) => {
+                    damage.mark_all_corrupt(format!("invalid checkpoint in WAL write {turn}: {error}"))
+                }
             },
             FrameKind::End | FrameKind::Close | FrameKind::Opened => {}
         }
@@ -86,7 +88,7 @@ impl GroupBuilder {
     fn entry(
         &mut self,
         segment: &LiveSegment,
-        turn: TurnNumber,
+        turn: WalWriteNumber,
         frame: &ScannedFrame<'_>,
         place: Option<Place>,
     ) {
@@ -128,7 +130,7 @@ impl GroupBuilder {
     /// Returns the groups as of the end of the WAL. A gap in a group's entries is corruption.
     pub(super) fn finish(
         mut self,
-        damage: &mut DamagedGroups,
+        damage: &mut CorruptGroups,
     ) -> (BTreeMap<RaftGroupId, RecoveredGroup>, Ledger) {
         for group in self.flushed.keys() {
             self.groups.entry(*group).or_default();
@@ -153,7 +155,7 @@ fn finish_group(
     group: RaftGroupId,
     building: Building,
     flushed: Option<FlushPoint>,
-    damage: &mut DamagedGroups,
+    damage: &mut CorruptGroups,
 ) -> RecoveredGroup {
     let log_start = building.state.as_ref().map_or(RaftIndex(0), |state| state.log_start.index);
     let before = flushed.map_or(RaftIndex(0), |point| point.index).max(log_start);

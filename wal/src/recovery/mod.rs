@@ -31,13 +31,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use crate::disk::{Disk, DiskFile, OpenMode, settle_names};
+use crate::disk::{Disk, DiskFile, OpenMode, sync_dir_and_parent};
 use crate::entry::{EntryKind, FlushPoint, GroupState};
 use crate::frame::{BLOCK, HeaderFault, SegmentHeader, SegmentInfo, WalIdentity};
 use crate::placing::{Place, Placed};
 use crate::shard_wal::ledger::Ledger;
 use crate::shard_wal::{WalConfig, WalError, slot_of_name, slot_path};
-use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, TurnNumber, WalSeq};
+use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNumber};
 
 mod chain;
 mod dump;
@@ -105,7 +105,7 @@ impl RecoveredGroup {
 /// The Raft groups whose durable data was lost or corrupted. A replica of such a group must neither vote nor
 /// acknowledge entries under its old peer id (core/docs/safety.md, rule 8).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DamagedGroups {
+pub struct CorruptGroups {
     /// If all Raft groups of the shard may have lost data, the reason.
     pub all: Option<String>,
     /// Individual Raft groups that may have lost data, each with the reason.
@@ -115,7 +115,7 @@ pub struct DamagedGroups {
     pub sound: BTreeSet<RaftGroupId>,
 }
 
-impl DamagedGroups {
+impl CorruptGroups {
     /// Returns why a Raft group may have lost data, or `None` if it is valid.
     #[must_use]
     pub fn reason(&self, group: RaftGroupId) -> Option<&str> {
@@ -131,7 +131,7 @@ impl DamagedGroups {
         self.all.is_none() && self.groups.is_empty()
     }
 
-    fn damage_all(&mut self, reason: String) {
+    fn mark_all_corrupt(&mut self, reason: String) {
         tracing::error!(reason, "WAL corruption: all Raft groups of the shard may have lost data");
         self.sound.clear();
         self.all.get_or_insert(reason);
@@ -156,9 +156,9 @@ pub struct Recovered {
     /// Every Raft group that occurs in the WAL and was not removed.
     pub groups: BTreeMap<RaftGroupId, RecoveredGroup>,
     /// The groups affected by corruption.
-    pub damage: DamagedGroups,
+    pub damage: CorruptGroups,
     /// The newest complete WAL write.
-    pub last_turn: TurnNumber,
+    pub last_turn: WalWriteNumber,
     /// Whether the last segment ends with what looks like a torn write. Used for the server log.
     pub torn_tail: bool,
     /// Whether the machine stopped while the write cache was in use. Batches that existed only in the write
@@ -170,7 +170,7 @@ pub struct Recovered {
     pub(crate) slots: Vec<Slot>,
     pub(crate) ledger: Ledger,
     pub(crate) next_sequence: WalSeq,
-    pub(crate) next_turn: TurnNumber,
+    pub(crate) next_turn: WalWriteNumber,
 }
 
 impl Recovered {
@@ -179,8 +179,8 @@ impl Recovered {
     pub fn nothing() -> Self {
         Self {
             groups: BTreeMap::new(),
-            damage: DamagedGroups::default(),
-            last_turn: TurnNumber(0),
+            damage: CorruptGroups::default(),
+            last_turn: WalWriteNumber(0),
             torn_tail: false,
             has_lost_cache: false,
             live: Vec::new(),
@@ -188,7 +188,7 @@ impl Recovered {
             slots: Vec::new(),
             ledger: Ledger::default(),
             next_sequence: WalSeq(1),
-            next_turn: TurnNumber(1),
+            next_turn: WalWriteNumber(1),
         }
     }
 }
@@ -240,7 +240,7 @@ fn read_slots(disk: &dyn Disk, config: &WalConfig) -> Result<Vec<Slot>, WalError
     }
     // ORDER: a slot file created by a killed process is reused as is, so its directory entry must be made
     // durable first.
-    settle_names(disk, directory).map_err(WalError::io("fsync", directory))?;
+    sync_dir_and_parent(disk, directory).map_err(WalError::io("fsync", directory))?;
     let names = disk.list_dir(directory).map_err(WalError::io("listing", directory))?;
     let numbers: Vec<_> =
         names.iter().filter(|entry| !entry.is_dir).filter_map(|entry| slot_of_name(&entry.name)).collect();
@@ -294,6 +294,10 @@ pub fn recover_image(image: &[u8], identity: WalIdentity) -> Result<Recovered, W
     disk.plant(&slot_path(&config.directory, 0), image.to_vec());
     recover(&disk, &config)
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::CorruptGroups as DamagedGroups;
 
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,8 @@
 use std::io;
 use std::path::Path;
 
-use crate::disk::{Disk, OpenMode, Patient};
-use crate::frame::{PlacedBatch, batch_is_sound};
+use crate::disk::{Disk, OpenMode, RetryOnEmfile};
+use crate::frame::{PlacedBatch, batch_is_valid};
 use crate::partition::log_path;
 
 /// The result of reading a directly written batch.
@@ -18,24 +18,24 @@ pub(super) enum Whole {
     NoFile,
 }
 
-/// Reassembles a directly written batch. Set `is_doubtful` if the batch's WAL write may not have been
+/// Reassembles a directly written batch. Set `may_be_unsynced` if the batch's WAL write may not have been
 /// durable. The partition file is then synced before it is read.
 ///
 /// # Errors
 /// If a disk operation fails.
-pub(super) fn read_placed(
+pub(super) fn read_direct_batch(
     disk: &dyn Disk,
     partitions: &Path,
     batch: &PlacedBatch<'_>,
-    is_doubtful: bool,
+    may_be_unsynced: bool,
 ) -> io::Result<Whole> {
-    let disk = &Patient(disk);
+    let disk = &RetryOnEmfile(disk);
     let path = log_path(&partitions.join(batch.directory), batch.place.segment_base);
     let file = match disk.open(&path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Whole::NoFile),
         file => file?,
     };
-    if is_doubtful {
+    if may_be_unsynced {
         // ORDER: sync before reading, because recovery relies on this data and a killed process may have left
         // it in the drive's cache.
         file.fdatasync()?;
@@ -51,5 +51,5 @@ pub(super) fn read_placed(
     let tail_at = whole.len() - tail.len();
     file.read_exact_at(&mut whole[head.len()..tail_at], middle.start)?;
     whole[tail_at..].copy_from_slice(tail);
-    Ok(if batch_is_sound(&whole) { Whole::Sound(whole) } else { Whole::Missing })
+    Ok(if batch_is_valid(&whole) { Whole::Sound(whole) } else { Whole::Missing })
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::EntryLocation;
-use super::placed::{Whole, read_placed};
+use super::placed::{Whole, read_direct_batch};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::entry::LogEntry;
 use crate::frame::{FRAME_HEADER, FrameHeader, FrameInfo, PlacedBatch, WalIdentity};
@@ -110,7 +110,7 @@ impl<'a> EntryReader<'a> {
     fn placed(&self, payload: &[u8]) -> Result<Bytes, String> {
         let batch = PlacedBatch::decode(payload).map_err(|error| error.to_string())?;
         let file = || format!("the file of segment {} in {}", batch.place.segment_base, batch.directory);
-        match read_placed(self.disk, &self.partitions, &batch, false) {
+        match read_direct_batch(self.disk, &self.partitions, &batch, false) {
             Ok(Whole::Sound(data)) => Ok(data.into()),
             Ok(Whole::Missing) => Err(format!("{} does not contain the batch", file())),
             Ok(Whole::NoFile) => Err(format!("{} is missing", file())),

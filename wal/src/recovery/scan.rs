@@ -13,7 +13,7 @@ use crate::frame::{
     BLOCK, FIRST_TURN, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind, TURN_HEADER, TurnHeader, TurnInfo,
     WalIdentity,
 };
-use crate::types::{RaftGroupId, TurnNumber, WalSeq};
+use crate::types::{RaftGroupId, WalSeq, WalWriteNumber};
 
 /// Number of bytes read at a time when searching for a later WAL write.
 const SEARCH_STEP: usize = 1 << 20;
@@ -123,7 +123,7 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Reads the WAL write at `position`. Only a write numbered above `last` is accepted.
-    pub(super) fn look(&mut self, position: u64, last: TurnNumber) -> Found {
+    pub(super) fn look(&mut self, position: u64, last: WalWriteNumber) -> Found {
         let mut block = [0; TURN_HEADER];
         if position + BLOCK as u64 > self.limit {
             return Found::Nothing;
@@ -195,7 +195,7 @@ impl<'a> SegmentScan<'a> {
     }
 
     /// Returns the position of the first WAL write at or after `from` whose durable mark is above `last`.
-    pub(super) fn later_turn(&self, from: u64, last: TurnNumber) -> io::Result<Option<u64>> {
+    pub(super) fn find_later_write(&self, from: u64, last: WalWriteNumber) -> io::Result<Option<u64>> {
         let mut buffer = vec![0; SEARCH_STEP.min(usize::try_from(self.limit).unwrap_or(SEARCH_STEP))];
         let mut at = from;
         while at + BLOCK as u64 <= self.limit {
@@ -216,7 +216,7 @@ impl<'a> SegmentScan<'a> {
     /// Returns the payload of the segment's first frame, if its WAL write is complete and the frame is of
     /// this kind.
     pub(super) fn first_frame(&mut self, kind: FrameKind) -> Option<(TurnInfo, Vec<u8>)> {
-        let Found::Whole(turn) = self.look(FIRST_TURN, TurnNumber(0)) else { return None };
+        let Found::Whole(turn) = self.look(FIRST_TURN, WalWriteNumber(0)) else { return None };
         let frame = self.frames(FIRST_TURN, turn).next()?;
         (frame.info.kind == kind).then(|| (turn, frame.payload.to_vec()))
     }
@@ -225,16 +225,16 @@ impl<'a> SegmentScan<'a> {
     ///
     /// Two headers are read because the first may be invalid. If the first write was torn by a crash during
     /// recovery, there is no second write. If it was corrupted later, the second write provides the mark.
-    pub(super) fn first_mark(&self) -> TurnNumber {
+    pub(super) fn first_mark(&self) -> WalWriteNumber {
         let first = self.header_at(FIRST_TURN);
         let second = self.header_at(FIRST_TURN + first.map_or(BLOCK as u64, |turn| turn.padded_len()));
-        let mark = |turn: Option<TurnInfo>| turn.map_or(TurnNumber(0), |turn| turn.durable);
+        let mark = |turn: Option<TurnInfo>| turn.map_or(WalWriteNumber(0), |turn| turn.durable);
         mark(first).max(mark(second))
     }
 
     /// Whether a WAL write with a number above `turn` begins at `position`. Such a write was started only
     /// after all earlier writes were durable.
-    pub(super) fn is_followed(&self, position: u64, turn: TurnNumber) -> bool {
+    pub(super) fn is_followed(&self, position: u64, turn: WalWriteNumber) -> bool {
         self.header_at(position).is_some_and(|next| next.turn > turn && next.durable >= turn)
     }
 

@@ -17,11 +17,11 @@ const B: RaftGroupId = RaftGroupId(2);
 
 /// Recovers, and asserts that the result is the WAL's content after write `acked` or after the following
 /// write.
-fn recover_whole_turns(disk: &SimDisk, rig: &Rig, acked: TurnNumber) -> Model {
+fn recover_whole_turns(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber) -> Model {
     let recovered = recover(disk, &small_config()).unwrap();
     assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
     let model = found(disk, &small_config(), &recovered);
-    let acceptable = [acked, TurnNumber(acked.0 + 1)].map(|turn| rig.model_at(turn));
+    let acceptable = [acked, WalWriteNumber(acked.0 + 1)].map(|turn| rig.model_at(turn));
     assert!(
         acceptable.contains(&model),
         "WAL write {acked} was acknowledged, write {} was found\n{}",
@@ -79,7 +79,7 @@ fn a_crash_at_any_write_loses_nothing_acknowledged() {
     }
 }
 
-fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: TurnNumber, step: u64) {
+fn crash_in_the_next_start(disk: &SimDisk, rig: &Rig, acked: WalWriteNumber, step: u64) {
     let disk = disk.crash(Survival::All);
     disk.crash_after(1 + step % 9);
     let _ = Rig::open(&disk, small_config(), Model::new(), step);
@@ -494,5 +494,5 @@ fn an_empty_or_missing_directory_is_an_empty_wal() {
     disk.create_dir_all(Path::new("/data/wal/0")).unwrap();
     let mut recovered = recover(&disk, &small_config()).unwrap();
     let wal = ShardWal::open(&disk, small_config(), &mut recovered).unwrap();
-    assert_eq!(wal.durable_turn(), TurnNumber(1), "only the write with the `Opened` frame is durable");
+    assert_eq!(wal.durable_turn(), WalWriteNumber(1), "only the write with the `Opened` frame is durable");
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::GroupState;
-use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
+use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 
 /// The live data of one segment.
 #[derive(Clone, Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Held {
     pub(crate) states: BTreeSet<RaftGroupId>,
     /// The last WAL write that made data in this segment obsolete. The segment must be kept until that write
     /// is durable.
-    pub(crate) superseded_by: TurnNumber,
+    pub(crate) superseded_by: WalWriteNumber,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +48,13 @@ impl Ledger {
 
     /// Records an entry added to `segment` in WAL write `turn`. It becomes the last entry of the group's Raft
     /// log, and replaces any entries at or above its index.
-    pub(crate) fn entry(&mut self, segment: WalSeq, turn: TurnNumber, group: RaftGroupId, index: RaftIndex) {
+    pub(crate) fn entry(
+        &mut self,
+        segment: WalSeq,
+        turn: WalWriteNumber,
+        group: RaftGroupId,
+        index: RaftIndex,
+    ) {
         let track = self.groups.entry(group).or_default();
         let truncates = index <= track.last;
         track.last = index;
@@ -60,7 +66,7 @@ impl Ledger {
         range.1 = range.1.max(index);
     }
 
-    fn truncate(&mut self, turn: TurnNumber, group: RaftGroupId, from: RaftIndex) {
+    fn truncate(&mut self, turn: WalWriteNumber, group: RaftGroupId, from: RaftIndex) {
         for held in self.segments.values_mut() {
             let Some(range) = held.entries.get_mut(&group) else { continue };
             if range.1 < from {
@@ -89,7 +95,7 @@ impl Ledger {
     pub(crate) fn supersede(
         &mut self,
         old: WalSeq,
-        turn: TurnNumber,
+        turn: WalWriteNumber,
         group: RaftGroupId,
         (first, last): (RaftIndex, RaftIndex),
     ) {
@@ -110,7 +116,7 @@ impl Ledger {
     pub(crate) fn state(
         &mut self,
         segment: WalSeq,
-        turn: TurnNumber,
+        turn: WalWriteNumber,
         group: RaftGroupId,
         state: &GroupState,
     ) {
@@ -129,7 +135,7 @@ impl Ledger {
         self.segments.entry(segment).or_default().states.insert(group);
     }
 
-    fn drop_below(&mut self, turn: TurnNumber, group: RaftGroupId, log_start: RaftIndex) {
+    fn drop_below(&mut self, turn: WalWriteNumber, group: RaftGroupId, log_start: RaftIndex) {
         for held in self.segments.values_mut() {
             let Some(range) = held.entries.get_mut(&group) else { continue };
             if range.0 > log_start {
@@ -145,7 +151,7 @@ impl Ledger {
     }
 
     /// Records that WAL write `turn` removed the group.
-    pub(crate) fn removed(&mut self, turn: TurnNumber, group: RaftGroupId) {
+    pub(crate) fn removed(&mut self, turn: WalWriteNumber, group: RaftGroupId) {
         self.groups.remove(&group);
         for held in self.segments.values_mut() {
             let entries = held.entries.remove(&group).is_some();

@@ -3,7 +3,7 @@
 //! A new segment is filled with zeros in small pieces, because the sync of a WAL write waits for all other
 //! writes that the disk has received. Writing all 64 MiB at once delays that sync by a measured 100 to 190
 //! ms, compared with 2 to 4 ms for one piece. The segment is still ready long before it is needed. Pure code
-//! on the shard decides when each piece is due ([`Making`]), and a helper thread runs [`WalJob::run`].
+//! on the shard decides when each piece is due ([`SegmentPreparation`]), and a helper thread runs [`WalJob::run`].
 //!
 //! ORDER: when a slot (segment file) is reused, its old contents are not modified before the new header is
 //! written. Until the new header is durable, recovery may still treat the old segment as live, and may need
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use super::segments::{FreeSlot, Segment};
 use super::{WalConfig, slot_path};
-use crate::disk::{AlignedBuffer, Disk, OpenMode, Patient};
+use crate::disk::{AlignedBuffer, Disk, OpenMode, RetryOnEmfile};
 use crate::frame::{BLOCK, SegmentHeader, SegmentInfo};
 use crate::types::WalSeq;
 
@@ -33,7 +33,7 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// A segment that is being prepared.
 #[derive(Debug)]
-pub(super) struct Making {
+pub(super) struct SegmentPreparation {
     pub(super) segment: Segment,
     pub(super) free: FreeSlot,
     /// Released segments whose files are removed once this segment is ready.
@@ -52,7 +52,7 @@ pub(super) struct Making {
     room_at_first: u64,
 }
 
-impl Making {
+impl SegmentPreparation {
     pub(super) fn new(segment: Segment, free: FreeSlot, retired: Vec<Segment>, room: u64) -> Self {
         let filled = free.filled.unwrap_or(0).min(segment.len);
         Self {
@@ -140,7 +140,7 @@ impl WalJob {
         has_places: bool,
     ) -> Self {
         let config = WalConfig { piece_bytes: segment.len, ..config.clone() };
-        Making::new(segment, free, Vec::new(), 0).next_job(&config, oldest_live, has_places)
+        SegmentPreparation::new(segment, free, Vec::new(), 0).next_job(&config, oldest_live, has_places)
     }
 
     /// Runs the job, blocking.
@@ -149,7 +149,7 @@ impl WalJob {
     /// If a disk operation fails. `StorageFull` is harmless. Pass the result to [`super::ShardWal::job_done`]
     /// in every case.
     pub fn run(&self, disk: &dyn Disk) -> io::Result<()> {
-        let disk = &Patient(disk);
+        let disk = &RetryOnEmfile(disk);
         let file = disk.open(&self.path, OpenMode::ReadWrite)?;
         let (from, to) = self.zeros;
         if from < to {

@@ -36,8 +36,8 @@ use crate::frame::{
     BATCH_HEADER, BLOCK, FIRST_TURN, FRAME_HEADER, FrameInfo, FrameKind, encode_checkpoint, encode_state,
     padded_turn_len,
 };
-use crate::placing::{PlacedWrite, Places};
-use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
+use crate::placing::{DirectWriteTracker, PlacedWrite};
+use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 use crate::write_cache::WriteCache;
 
 mod caching;
@@ -66,8 +66,8 @@ use turn::Frame;
 
 /// A WAL write whose contents and position are final.
 #[derive(Debug)]
-struct SealedTurn {
-    turn: TurnNumber,
+struct SealedWrite {
+    turn: WalWriteNumber,
     sequence: WalSeq,
     position: u64,
     frames: Vec<Frame>,
@@ -79,7 +79,7 @@ struct SealedTurn {
 /// The WAL write that is being filled, and its position.
 #[derive(Debug)]
 struct Filling {
-    turn: TurnNumber,
+    turn: WalWriteNumber,
     sequence: WalSeq,
     /// Length of the segment `sequence` in bytes.
     segment_len: u64,
@@ -98,17 +98,17 @@ pub struct ShardWal {
     segments: Segments,
     demand: Demand,
     ledger: Ledger,
-    places: Places,
+    places: DirectWriteTracker,
     cache: WriteCache,
     filling: Filling,
-    sealed: VecDeque<SealedTurn>,
+    sealed: VecDeque<SealedWrite>,
     sealed_bytes: usize,
-    in_flight: Option<TurnNumber>,
+    in_flight: Option<WalWriteNumber>,
     /// Whether the in-flight WAL write failed with a transient error and is being retried.
     refused: bool,
     /// Whether a request has waited for WAL space since the last segment was prepared.
     is_hurried: Cell<bool>,
-    durable: TurnNumber,
+    durable: WalWriteNumber,
     /// Whether the newest WAL write ends with a close frame and nothing was added since.
     closed: bool,
     /// When the shard was first seen idle after the last WAL write.
@@ -146,7 +146,7 @@ impl ShardWal {
         Some(self.turn_write(segment, sealed))
     }
 
-    fn turn_write(&self, segment: &Segment, sealed: SealedTurn) -> TurnWrite {
+    fn turn_write(&self, segment: &Segment, sealed: SealedWrite) -> TurnWrite {
         TurnWrite {
             path: slot_path(&self.config.directory, segment.slot),
             slot: segment.slot,
@@ -166,7 +166,7 @@ impl ShardWal {
     ///
     /// # Panics
     /// If `turn` is not the write in flight.
-    pub fn turn_done(&mut self, turn: TurnNumber) {
+    pub fn turn_done(&mut self, turn: WalWriteNumber) {
         assert_eq!(self.in_flight, Some(turn), "the completed WAL write is the one in flight");
         self.in_flight = None;
         self.refused = false;
@@ -182,13 +182,13 @@ impl ShardWal {
 
     /// Returns the newest durable WAL write. All earlier writes are durable too.
     #[must_use]
-    pub fn durable_turn(&self) -> TurnNumber {
+    pub fn durable_turn(&self) -> WalWriteNumber {
         self.durable
     }
 
     /// Returns the WAL write in flight, if any.
     #[must_use]
-    pub fn in_flight(&self) -> Option<TurnNumber> {
+    pub fn in_flight(&self) -> Option<WalWriteNumber> {
         self.in_flight
     }
 
@@ -379,7 +379,7 @@ impl ShardWal {
 
     fn seal(&mut self) {
         let filling = &mut self.filling;
-        self.sealed.push_back(SealedTurn {
+        self.sealed.push_back(SealedWrite {
             turn: filling.turn,
             sequence: filling.sequence,
             position: filling.position,
@@ -390,7 +390,7 @@ impl ShardWal {
         });
         self.sealed_bytes += filling.body_len + filling.placed_len;
         self.demand.window_bytes += (padded_turn_len(filling.body_len) + filling.placed_len) as u64;
-        filling.turn = TurnNumber(filling.turn.0 + 1);
+        filling.turn = WalWriteNumber(filling.turn.0 + 1);
         filling.position += padded_turn_len(filling.body_len) as u64;
         filling.body_len = 0;
         filling.placed_len = 0;
@@ -403,7 +403,7 @@ impl LogSink for ShardWal {
         // their indexes with entries from the write cache.
         let commit = commit.min(entry.index);
         match self.place(group, entry) {
-            Some(placing) => self.put_placed(group, commit, entry, placing),
+            Some(placing) => self.put_direct_batch(group, commit, entry, placing),
             None => self.put_frame(entry_info(FrameKind::Entry, group, commit, entry), entry.data.clone()),
         }
         self.places.put_with(group, self.filling.turn);
@@ -444,7 +444,7 @@ impl LogSink for ShardWal {
 
     /// Call this after adding a frame, not before, because a frame that does not fit the current WAL write
     /// goes into the next one.
-    fn filling_turn(&self) -> TurnNumber {
+    fn filling_turn(&self) -> WalWriteNumber {
         self.filling.turn
     }
 }

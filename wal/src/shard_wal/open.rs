@@ -15,10 +15,10 @@ use crate::frame::{
     FIRST_TURN, FRAME_HEADER, FrameInfo, FrameKind, HeaderFault, OpenedSegment, encode_opened,
     padded_turn_len,
 };
-use crate::placing::{PlacedFile, Places};
+use crate::placing::{DirectWriteTracker, PlacedFile};
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{LiveSegment, Recovered, Slot};
-use crate::types::{TurnNumber, WalSeq};
+use crate::types::{WalSeq, WalWriteNumber};
 use crate::write_cache::WriteCache;
 
 impl ShardWal {
@@ -53,7 +53,7 @@ impl ShardWal {
         WalJob::whole(&config, segment, slot, oldest_live, has_places)
             .run(disk)
             .map_err(WalError::io("preparation of a segment", &path))?;
-        let first = opened_turn(&config, segment, &live, recovered);
+        let first = opening_write(&config, segment, &live, recovered);
         write_turn(disk, &path, &first)?;
 
         let mut all: VecDeque<Segment> = live
@@ -62,15 +62,15 @@ impl ShardWal {
             .collect();
         all.push_back(segment);
         let mut segments = Segments::new(all, free, next_slot.max(slot.slot + 1), quarantined);
-        segments.places_from = has_places.then_some(segment.sequence);
+        segments.direct_writes_from = has_places.then_some(segment.sequence);
         Ok(ShardWal {
             segments,
             demand: Demand::new(&config, segment.len),
             ledger: std::mem::take(&mut recovered.ledger),
-            places: Places::default(),
+            places: DirectWriteTracker::default(),
             cache: WriteCache::default(),
             filling: Filling {
-                turn: TurnNumber(first.turn.0 + 1),
+                turn: WalWriteNumber(first.turn.0 + 1),
                 sequence: segment.sequence,
                 segment_len: segment.len,
                 position: FIRST_TURN + first.padded_len as u64,
@@ -140,7 +140,7 @@ fn take_best(free: &mut Vec<FreeSlot>, config: &WalConfig) -> Option<FreeSlot> {
     Some(free.swap_remove(best))
 }
 
-fn opened_turn(
+fn opening_write(
     config: &WalConfig,
     segment: Segment,
     live: &[LiveSegment],

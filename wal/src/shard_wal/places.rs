@@ -5,27 +5,27 @@ use super::turn::Frame;
 use super::{ShardWal, entry_info, frame_len};
 use crate::entry::LogEntry;
 use crate::frame::{FrameInfo, FrameKind, PlacedBatch};
-use crate::placing::{Ground, Placed, PlacedBehind, PlacedWrite, Placing, zeros};
+use crate::placing::{Ground, Placed, PlacedBehind, PlacedWrite, PlannedDirectWrite, zeros};
 use crate::recovery::EntryFrame;
 use crate::types::{RaftGroupId, RaftIndex, WalSeq};
 
 impl ShardWal {
     /// Returns the location of the direct write for an entry being added, or `None` if the whole entry goes
     /// through the WAL.
-    pub(super) fn place(&mut self, group: RaftGroupId, entry: &LogEntry) -> Option<Placing> {
+    pub(super) fn place(&mut self, group: RaftGroupId, entry: &LogEntry) -> Option<PlannedDirectWrite> {
         // Write directly only if the segment has the newer format. In a segment of the older format, an
         // earlier release would mistake a `Placed` frame for corruption.
-        let may_place = self.segments.places_from.is_some_and(|from| self.filling.sequence >= from);
+        let may_place = self.segments.direct_writes_from.is_some_and(|from| self.filling.sequence >= from);
         let bytes_min = if may_place { self.config.placed_bytes_min } else { usize::MAX };
         self.places.put(group, entry, bytes_min)
     }
 
-    pub(super) fn put_placed(
+    pub(super) fn put_direct_batch(
         &mut self,
         group: RaftGroupId,
         commit: RaftIndex,
         entry: &LogEntry,
-        Placing { place, file, zeros_len }: Placing,
+        PlannedDirectWrite { place, file, zeros_len }: PlannedDirectWrite,
     ) {
         let middle = place.middle_of_batch();
         let ends = (&entry.data[..middle.start], &entry.data[middle.end..]);
@@ -49,7 +49,7 @@ impl ShardWal {
     /// segment of a new WAL has the older format, which cannot hold such a frame, so that segment is skipped.
     pub(crate) fn copy_placed(&mut self, EntryFrame { info, payload }: EntryFrame) {
         let newest = self.segments.newest();
-        let from = *self.segments.places_from.get_or_insert(WalSeq(newest.0 + 1));
+        let from = *self.segments.direct_writes_from.get_or_insert(WalSeq(newest.0 + 1));
         while self.filling.sequence < from {
             self.end_segment(0);
         }
@@ -81,7 +81,7 @@ impl ShardWal {
         pending: impl Iterator<Item = &'a LogEntry>,
     ) {
         let newest = self.segments.newest();
-        self.segments.places_from.get_or_insert(WalSeq(newest.0 + 1));
+        self.segments.direct_writes_from.get_or_insert(WalSeq(newest.0 + 1));
         self.places.give(group, ground, pending);
     }
 

@@ -15,12 +15,12 @@ use std::ops::RangeInclusive;
 
 use super::ShardWal;
 use crate::planted::{Bug, is_planted};
-use crate::types::{RaftGroupId, RaftIndex, TurnNumber, WalSeq};
+use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
 
 /// A checkpoint that was added to the WAL.
 #[derive(Debug)]
 pub(crate) struct CheckpointMark {
-    pub(crate) turn: TurnNumber,
+    pub(crate) turn: WalWriteNumber,
     pub(crate) sequence: WalSeq,
     pub(crate) flushed: BTreeMap<RaftGroupId, RaftIndex>,
 }
@@ -68,7 +68,7 @@ pub enum StillNeeded {
     NoCheckpoint,
     /// The checkpoint is not durable yet, or a frame that supersedes a frame of this segment is not.
     #[error("WAL write {0} is not durable yet")]
-    NotDurable(TurnNumber),
+    NotDurable(WalWriteNumber),
     /// The segment holds the newest state of this Raft group.
     #[error("it holds the newest state of group {0}")]
     State(RaftGroupId),

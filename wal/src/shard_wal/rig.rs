@@ -13,7 +13,7 @@ use crate::entry::{EntryKind, FlushPoint, GroupState, HardState, LogEntry, LogSi
 use crate::frame::WalIdentity;
 use crate::recovery::{EntryReader, Recovered, recover};
 use crate::test_batch::batch;
-use crate::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term, TurnNumber};
+use crate::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term, WalWriteNumber};
 
 pub(crate) const IDENTITY: WalIdentity =
     WalIdentity { node: NodeId(1), directory: *b"directory-for-te", shard: ShardId(0) };
@@ -82,7 +82,7 @@ pub(crate) struct Rig {
     /// Number of segments that the script has recycled.
     pub(crate) released: usize,
     base: Model,
-    ops: Vec<(TurnNumber, Op)>,
+    ops: Vec<(WalWriteNumber, Op)>,
     rng: SmallRng,
 }
 
@@ -100,7 +100,7 @@ impl Rig {
     }
 
     /// Returns the contents that recovery must find after WAL write `turn`.
-    pub(crate) fn model_at(&self, turn: TurnNumber) -> Model {
+    pub(crate) fn model_at(&self, turn: WalWriteNumber) -> Model {
         let mut model = self.base.clone();
         for (_, op) in self.ops.iter().filter(|(at, _)| *at <= turn) {
             apply(&mut model, op);
@@ -114,7 +114,7 @@ impl Rig {
     }
 
     fn now(&self) -> Model {
-        self.model_at(TurnNumber(u64::MAX))
+        self.model_at(WalWriteNumber(u64::MAX))
     }
 
     fn note(&mut self, op: Op) {
@@ -165,7 +165,7 @@ impl Rig {
     }
 
     /// Performs and syncs one WAL write, if one can start.
-    pub(crate) fn turn(&mut self) -> Result<Option<TurnNumber>, WalError> {
+    pub(crate) fn turn(&mut self) -> Result<Option<WalWriteNumber>, WalError> {
         let Some(turn) = self.wal.start_turn() else { return Ok(None) };
         write_turn_blocking(&self.disk, &turn)?;
         self.wal.turn_done(turn.turn);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
-use super::making::{Making, WalJob};
+use super::making::{SegmentPreparation, WalJob};
 use super::{ShardWal, WalConfig, WalError, slot_path};
 use crate::frame::{BLOCK, FIRST_TURN, FRAME_HEADER, padded_turn_len};
 use crate::types::WalSeq;
@@ -51,7 +51,7 @@ pub(crate) struct Segments {
     retired: Vec<Segment>,
     next_slot: u32,
     /// The segment that is being prepared.
-    making: Option<Making>,
+    making: Option<SegmentPreparation>,
     /// When to retry after the disk was full.
     retry_at_ms: Option<u64>,
     /// Total size of the unreadable slots that are kept for a repair.
@@ -64,7 +64,7 @@ pub(crate) struct Segments {
     wanted: Option<u64>,
     /// The first segment that may refer to directly written batches. This and all later segments have the
     /// newer format version in their header.
-    pub(super) places_from: Option<WalSeq>,
+    pub(super) direct_writes_from: Option<WalSeq>,
 }
 
 impl Segments {
@@ -87,7 +87,7 @@ impl Segments {
             pinned: false,
             longer: BTreeMap::new(),
             wanted: None,
-            places_from: None,
+            direct_writes_from: None,
         }
     }
 
@@ -293,7 +293,7 @@ impl ShardWal {
         let is_waited_for = self.segments.wanted.take().is_some();
         let segment = Segment { sequence, slot: free.slot, len };
         let retired = std::mem::take(&mut self.segments.retired);
-        let mut making = Making::new(segment, free, retired, self.room_ahead());
+        let mut making = SegmentPreparation::new(segment, free, retired, self.room_ahead());
         making.is_waited_for = is_waited_for;
         self.segments.making = Some(making);
         self.next_piece(now_ms)
@@ -308,7 +308,7 @@ impl ShardWal {
             return None;
         }
         let oldest_live = self.segments.live.front().expect("there is always a current segment").sequence;
-        let has_places = self.segments.places_from.is_some_and(|from| making.segment.sequence >= from);
+        let has_places = self.segments.direct_writes_from.is_some_and(|from| making.segment.sequence >= from);
         Some(making.next_job(&self.config, oldest_live, has_places))
     }
 

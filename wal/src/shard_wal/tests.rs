@@ -19,9 +19,13 @@ fn next_write_starts_only_after_the_previous_one_is_durable() {
     assert!(rig.wal.start_turn().is_none(), "no frame is pending");
     rig.append(A, 10);
     let first = rig.wal.start_turn().unwrap();
-    assert_eq!(first.turn, TurnNumber(durable.0 + 1));
+    assert_eq!(first.turn, WalWriteNumber(durable.0 + 1));
     rig.append(A, 10);
-    assert_eq!(rig.wal.filling_turn(), TurnNumber(first.turn.0 + 1), "the next write fills in the meantime");
+    assert_eq!(
+        rig.wal.filling_turn(),
+        WalWriteNumber(first.turn.0 + 1),
+        "the next write fills in the meantime"
+    );
     assert!(rig.wal.start_turn().is_none());
     assert_eq!((rig.wal.durable_turn(), rig.wal.in_flight()), (durable, Some(first.turn)));
     rig.wal.turn_done(first.turn);
@@ -59,10 +63,10 @@ fn frame_that_exceeds_the_write_size_goes_to_the_next_write() {
     rig.append(A, 9000);
     assert_eq!(rig.wal.filling_turn(), first);
     rig.append(A, 9000);
-    assert_eq!(rig.wal.filling_turn(), TurnNumber(first.0 + 1));
+    assert_eq!(rig.wal.filling_turn(), WalWriteNumber(first.0 + 1));
     assert!(rig.wal.pending_bytes() > 18_000);
     rig.drain().unwrap();
-    assert_eq!((rig.wal.durable_turn(), rig.wal.pending_bytes()), (TurnNumber(first.0 + 1), 0));
+    assert_eq!((rig.wal.durable_turn(), rig.wal.pending_bytes()), (WalWriteNumber(first.0 + 1), 0));
 }
 
 /// Recovery must not find the removal without the state that replaces the Raft log.
@@ -351,7 +355,7 @@ fn many_restarts_do_not_exhaust_the_size_limit() {
         let mut rig = Rig::open(&disk, small_config(), base, seed).unwrap();
         rig.append(A, 100);
         rig.turn().unwrap().expect("there is room in the first segment");
-        base = rig.model_at(TurnNumber(u64::MAX));
+        base = rig.model_at(WalWriteNumber(u64::MAX));
     }
     let mut rig = Rig::open(&disk, small_config(), base, 6).unwrap();
     while rig.wal.recycle_wanted() {
@@ -495,7 +499,7 @@ fn shutdown_writes_one_close_frame() {
     rig.drain().unwrap();
     assert!(!rig.wal.idle_tick(1000) && !rig.wal.idle_tick(1099) && rig.wal.idle_tick(1100));
     rig.drain().unwrap();
-    assert_eq!(rig.wal.durable_turn(), TurnNumber(durable.0 + 2));
+    assert_eq!(rig.wal.durable_turn(), WalWriteNumber(durable.0 + 2));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::frame::{
     FRAME_HEADER, FrameHeader, FrameInfo, TURN_HEADER, TurnHeader, TurnInfo, WalIdentity, padded_turn_len,
 };
 use crate::placing::PlacedWrite;
-use crate::types::{TurnNumber, WalSeq};
+use crate::types::{WalSeq, WalWriteNumber};
 
 /// Number of bytes copied between pauses. Faulting in 100 MiB of fresh memory can take longer than an
 /// election timeout, and the shard must keep sending heartbeats during the copy.
@@ -60,9 +60,9 @@ pub struct TurnWrite {
     /// Bytes to write.
     pub padded_len: usize,
     /// The number of this WAL write.
-    pub turn: TurnNumber,
+    pub turn: WalWriteNumber,
     pub(crate) sequence: WalSeq,
-    pub(crate) durable: TurnNumber,
+    pub(crate) durable: WalWriteNumber,
     pub(crate) identity: WalIdentity,
     pub(crate) frames: Vec<Frame>,
     pub(crate) body_len: usize,

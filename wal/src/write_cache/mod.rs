@@ -26,7 +26,7 @@ pub use replay::recover_with_cache;
 use self::file::Record;
 use crate::entry::{EntryKind, LogEntry};
 use crate::planted::{Bug, is_planted};
-use crate::types::{PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use crate::types::{PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 
 /// A Raft group whose batches are cached.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ struct CachedGroup {
     /// The last entry added to the WAL.
     last: Option<(RaftIndex, Term)>,
     /// The newest WAL write that holds an uncached frame of this Raft group.
-    uncached_in: TurnNumber,
+    uncached_in: WalWriteNumber,
     /// The last entry copied to the cache.
     copied: Option<(RaftIndex, Term)>,
 }
@@ -46,9 +46,9 @@ struct CachedGroup {
 struct Queued {
     record: Record,
     /// The WAL write that contains the batch.
-    turn: TurnNumber,
+    turn: WalWriteNumber,
     /// The WAL write that must be durable before the batch may be copied.
-    after: TurnNumber,
+    after: WalWriteNumber,
 }
 
 /// The write cache of one shard.
@@ -60,9 +60,9 @@ pub(crate) struct WriteCache {
     /// The ring position after the newest copy. Ring positions keep increasing across wraps.
     head: u64,
     /// For each WAL write that is not durable yet, the ring position of its first copy.
-    in_use: VecDeque<(TurnNumber, u64)>,
+    in_use: VecDeque<(WalWriteNumber, u64)>,
     /// The newest WAL write with queued or copied batches, and the number of those batches.
-    newest: (TurnNumber, usize),
+    newest: (WalWriteNumber, usize),
     /// The copy that [`Bug::AcknowledgedBeforeCached`] delays.
     late: Option<(u64, Record)>,
 }
@@ -95,7 +95,7 @@ impl WriteCache {
     }
 
     /// Records that WAL write `turn` contains a state of the group.
-    pub(crate) fn state_put(&mut self, group: RaftGroupId, turn: TurnNumber) {
+    pub(crate) fn state_put(&mut self, group: RaftGroupId, turn: WalWriteNumber) {
         if let Some(own) = self.groups.get_mut(&group) {
             own.uncached_in = turn;
         }
@@ -103,7 +103,7 @@ impl WriteCache {
 
     /// Records that WAL write `turn` contains an entry of the group, and queues the entry if it can be
     /// cached.
-    pub(crate) fn entry_put(&mut self, group: RaftGroupId, entry: &LogEntry, turn: TurnNumber) {
+    pub(crate) fn entry_put(&mut self, group: RaftGroupId, entry: &LogEntry, turn: WalWriteNumber) {
         let Some(own) = self.groups.get_mut(&group) else { return };
         let last = own.last.replace((entry.index, entry.term));
         let extends = last.is_some_and(|(index, term)| index.next() == entry.index && term == entry.term);
@@ -112,7 +112,7 @@ impl WriteCache {
             own.uncached_in = turn;
             return;
         }
-        let after = if is_planted(Bug::CachedBehindGap) { TurnNumber(0) } else { own.uncached_in };
+        let after = if is_planted(Bug::CachedBehindGap) { WalWriteNumber(0) } else { own.uncached_in };
         let record = Record { group, peer: own.peer, entry: entry.clone() };
         self.queue.push_back(Queued { record, turn, after });
         self.newest = (turn, if self.newest.0 == turn { self.newest.1 + 1 } else { 1 });
@@ -120,7 +120,7 @@ impl WriteCache {
 
     /// Copies the eligible queued batches and adds their groups to `advanced`. `durable` is the newest
     /// durable WAL write.
-    pub(crate) fn copy(&mut self, durable: TurnNumber, advanced: &mut impl Extend<RaftGroupId>) {
+    pub(crate) fn copy(&mut self, durable: WalWriteNumber, advanced: &mut impl Extend<RaftGroupId>) {
         let Some(file) = &mut self.file else { return };
         self.in_use.drain(..self.in_use.partition_point(|(turn, _)| *turn <= durable));
         self.queue.drain(..self.queue.partition_point(|queued| queued.turn <= durable));
@@ -162,7 +162,7 @@ impl WriteCache {
 
     /// Whether every frame of WAL write `turn` has been copied. `frames` is the number of frames in that
     /// write.
-    pub(crate) fn holds_all(&self, turn: TurnNumber, frames: usize) -> bool {
+    pub(crate) fn holds_all(&self, turn: WalWriteNumber, frames: usize) -> bool {
         self.newest == (turn, frames) && self.queue.is_empty()
     }
 }

@@ -66,7 +66,7 @@ impl Producer {
                 error => {
                     let reason =
                         answer.error_message.as_deref().map_or(String::new(), |text| format!(": {text}"));
-                    self.left_the_wire(&sent);
+                    self.finish_in_flight(&sent);
                     self.queues[sent.partition].stop_numbering();
                     self.fail(&sent.batch.stamps, format!("{error}{reason}"), now_ns);
                 }
@@ -74,12 +74,12 @@ impl Producer {
         }
     }
 
-    fn left_the_wire(&mut self, sent: &Sent) {
+    fn finish_in_flight(&mut self, sent: &Sent) {
         self.queues[sent.partition].in_flight_count -= 1;
     }
 
     fn acknowledge(&mut self, sent: Sent, now_ns: u64) {
-        self.left_the_wire(&sent);
+        self.finish_in_flight(&sent);
         self.queues[sent.partition].stored(sent.batch.stamps.len() as i32);
         if self.completion == Completion::Receipt {
             return;
@@ -95,8 +95,8 @@ impl Producer {
 
     /// Requeues a batch for a retry, unless its messages have timed out.
     fn retry(&mut self, sent: Sent, reason: &str, now_ns: u64) {
-        self.left_the_wire(&sent);
-        self.last_trouble = Some(reason.to_owned());
+        self.finish_in_flight(&sent);
+        self.last_retry_reason = Some(reason.to_owned());
         if sent.batch.stamps.is_empty() {
             return;
         }
@@ -144,7 +144,7 @@ impl Producer {
                 expired.append(&mut sent.batch.stamps);
             }
         }
-        let trouble = self.last_trouble.as_deref().unwrap_or("no response");
+        let trouble = self.last_retry_reason.as_deref().unwrap_or("no response");
         self.fail(&expired, format!("not acknowledged within {timeout_ms} ms ({trouble})"), now_ns);
     }
 }

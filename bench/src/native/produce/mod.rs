@@ -76,7 +76,7 @@ pub struct Producer {
     next_expiry_ns: u64,
     acknowledged: Option<SequenceSet>,
     errors: BTreeSet<String>,
-    last_trouble: Option<String>,
+    last_retry_reason: Option<String>,
 }
 
 /// A client's connections, and its producer id if it is idempotent.
@@ -150,7 +150,7 @@ impl Producer {
             next_expiry_ns: 0,
             acknowledged: options.validate.then(SequenceSet::default),
             errors: BTreeSet::new(),
-            last_trouble: None,
+            last_retry_reason: None,
             run: Arc::clone(run),
             cluster,
             options,

@@ -76,8 +76,8 @@ mod tests {
         );
         assert_eq!(flags(&args(None, None)), "");
         assert!(
-            !Access::plain("localhost:1, [::1]:2").is_overheard()
-                && Access::plain("localhost:1,a:1").is_overheard()
+            !Access::plain("localhost:1, [::1]:2").is_remote_plaintext()
+                && Access::plain("localhost:1,a:1").is_remote_plaintext()
         );
     }
 

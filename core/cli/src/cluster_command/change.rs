@@ -38,7 +38,7 @@ const MOVES_AT_ONCE: usize = 50;
 /// Replication factor of internal topics, once the cluster has that many nodes.
 const INTERNAL_REPLICAS: usize = 3;
 /// Timeout of a single change request, in milliseconds.
-const ANSWER_MS: i32 = 30_000;
+const REQUEST_TIMEOUT_MS: i32 = 30_000;
 /// Maximum number of moves listed individually.
 const SHOWN_MAX: usize = 100;
 
@@ -108,7 +108,7 @@ impl Change {
     /// partitions are assigned to it.
     fn mark_draining(&mut self, node: i32, draining: bool) -> Result<(), Failure> {
         let mark = tags::encode_drain_mark(node, draining);
-        let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(ANSWER_MS);
+        let request = AlterPartitionReassignmentsRequest::default().with_timeout_ms(REQUEST_TIMEOUT_MS);
         self.send_reassignment(&request.with_unknown_tagged_field(tags::DRAINING, mark))
     }
 
@@ -240,7 +240,7 @@ impl Change {
         if view.quorum_error.is_none() && view.nodes.get(&node).is_some_and(|node| node.member.is_none()) {
             let request = AddRaftVoterRequest::default()
                 .with_cluster_id(Some(StrBytes::from_string(view.cluster_id)))
-                .with_timeout_ms(ANSWER_MS)
+                .with_timeout_ms(REQUEST_TIMEOUT_MS)
                 .with_voter_id(node);
             loop {
                 let answer: AddRaftVoterResponse = self.client.ask(ApiKey::AddRaftVoter, &request)?;
@@ -325,7 +325,7 @@ impl Change {
             ReassignableTopic::default().with_name(topic_name(topic)).with_partitions(partitions)
         });
         let request = AlterPartitionReassignmentsRequest::default()
-            .with_timeout_ms(ANSWER_MS)
+            .with_timeout_ms(REQUEST_TIMEOUT_MS)
             .with_topics(topics.collect());
         self.send_reassignment(&request)
     }
@@ -371,7 +371,7 @@ impl Change {
             });
             let Some(first) = left.first() else { return Ok(()) };
             let name = format!("{}-{}", first.topic, first.index);
-            let why = self.ask_for_leaders(&left)?;
+            let why = self.request_elections(&left)?;
             if !self.deadline.pause() {
                 return Err(Failure::NotInTime(format!(
                     "{} leader(s) have not changed, including {name}{}; timed out (--timeout)",
@@ -383,14 +383,14 @@ impl Change {
     }
 
     /// Requests preferred leader elections. Returns the reason if one of them cannot be held at present.
-    fn ask_for_leaders(&mut self, moves: &[&Move]) -> Result<Option<String>, Failure> {
+    fn request_elections(&mut self, moves: &[&Move]) -> Result<Option<String>, Failure> {
         let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         moves.iter().for_each(|one| topics.entry(&one.topic).or_default().push(one.index));
         let topics = topics.into_iter().map(|(topic, partitions)| {
             TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions)
         });
         let request = ElectLeadersRequest::default()
-            .with_timeout_ms(ANSWER_MS)
+            .with_timeout_ms(REQUEST_TIMEOUT_MS)
             .with_topic_partitions(Some(topics.collect()));
         let answer: ElectLeadersResponse = self.client.ask(ApiKey::ElectLeaders, &request)?;
         if answer.error_code == ResponseError::ClusterAuthorizationFailed.code() {

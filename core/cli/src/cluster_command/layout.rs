@@ -42,7 +42,7 @@ impl Layout {
         let mut layout = Self::default();
         for (id, node) in view.nodes.iter().filter(|(_, node)| node.is_up) {
             if let Ok(Some(response)) =
-                Client::ask_only(&node.address, access, ApiKey::DescribeLogDirs, &request)
+                Client::send_to_node(&node.address, access, ApiKey::DescribeLogDirs, &request)
             {
                 layout.add(*id, &response);
             }

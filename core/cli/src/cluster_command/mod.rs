@@ -158,7 +158,7 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
     match &args.command {
         ClusterCommand::Status => Ok(status::status(&view, &Layout::read(&view, &access))),
         ClusterCommand::Health => {
-            let answers = status::ask_each(&view, &access);
+            let answers = status::query_each_node(&view, &access);
             let certificates = status::certificates::ending(&view, &answers, &access);
             let warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
             Ok(status::health(&view, &answers, certificates, warnings))

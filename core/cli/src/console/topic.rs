@@ -28,10 +28,10 @@ use crate::cluster_command::{Failure, Outcome, tell};
 use crate::console::args::{TopicArgs, TopicCommand};
 
 /// Timeout of a single change request, in milliseconds.
-const ANSWER_MS: i32 = 30_000;
+const REQUEST_TIMEOUT_MS: i32 = 30_000;
 /// Maximum number of polls for the leaders of new partitions. Reaching the limit is not an error, because the
 /// partitions already exist.
-const LOOKS_MAX: usize = 50;
+const METADATA_ATTEMPTS_MAX: usize = 50;
 /// IncrementalAlterConfigs operation: set a value.
 const SET: i8 = 0;
 /// IncrementalAlterConfigs operation: delete a value.
@@ -91,9 +91,9 @@ fn create(
     new: CreatableTopic,
     if_not_exists: bool,
 ) -> Result<Outcome, Failure> {
-    let request = CreateTopicsRequest::default().with_topics(vec![new]).with_timeout_ms(ANSWER_MS);
+    let request = CreateTopicsRequest::default().with_topics(vec![new]).with_timeout_ms(REQUEST_TIMEOUT_MS);
     let answer: CreateTopicsResponse = brokers.client.ask(ApiKey::CreateTopics, &request)?;
-    let Some(row) = answer.topics.first() else { return Err(no_word_of(topic)) };
+    let Some(row) = answer.topics.first() else { return Err(missing_from_response(topic)) };
     let is_there = row.error_code == ResponseError::TopicAlreadyExists.code();
     if row.error_code != 0 && !(is_there && if_not_exists) {
         let why = said(row.error_code, row.error_message.as_ref());
@@ -109,7 +109,7 @@ fn create(
 /// number of partitions.
 fn wait_for_leaders(brokers: &mut Brokers, topic: &str, least: usize) -> Result<usize, Failure> {
     let mut partitions = 0;
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..METADATA_ATTEMPTS_MAX {
         let leaders = brokers.leaders(topic)?;
         partitions = leaders.len();
         if partitions >= least && leaders.iter().all(Option::is_some) {
@@ -142,7 +142,7 @@ fn alter_configs(
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let answer: IncrementalAlterConfigsResponse =
         brokers.client.ask(ApiKey::IncrementalAlterConfigs, &request)?;
-    let Some(row) = answer.responses.first() else { return Err(no_word_of(topic)) };
+    let Some(row) = answer.responses.first() else { return Err(missing_from_response(topic)) };
     unless_refused(topic, row.error_code, row.error_message.as_ref())
 }
 
@@ -151,9 +151,10 @@ fn add_partitions(brokers: &mut Brokers, topic: &str, count: i32) -> Result<(), 
         .with_name(topic_name(topic))
         .with_count(count)
         .with_assignments(None);
-    let request = CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(ANSWER_MS);
+    let request =
+        CreatePartitionsRequest::default().with_topics(vec![wanted]).with_timeout_ms(REQUEST_TIMEOUT_MS);
     let answer: CreatePartitionsResponse = brokers.client.ask(ApiKey::CreatePartitions, &request)?;
-    let Some(row) = answer.results.first() else { return Err(no_word_of(topic)) };
+    let Some(row) = answer.results.first() else { return Err(missing_from_response(topic)) };
     unless_refused(topic, row.error_code, row.error_message.as_ref())?;
     wait_for_leaders(brokers, topic, usize::try_from(count).unwrap_or(0))?;
     Ok(())
@@ -171,7 +172,7 @@ fn unless_refused(topic: &str, code: i16, message: Option<&StrBytes>) -> Result<
     }
 }
 
-fn no_word_of(topic: &str) -> Failure {
+fn missing_from_response(topic: &str) -> Failure {
     Failure::Refused(format!("topic '{topic}' is missing from the response"))
 }
 
@@ -179,7 +180,7 @@ fn delete(brokers: &mut Brokers, topics: &[String], if_exists: bool) -> Result<O
     let named = |topic: &String| DeleteTopicState::default().with_name(Some(topic_name(topic)));
     let request = DeleteTopicsRequest::default()
         .with_topics(topics.iter().map(named).collect())
-        .with_timeout_ms(ANSWER_MS);
+        .with_timeout_ms(REQUEST_TIMEOUT_MS);
     let answer: DeleteTopicsResponse = brokers.client.ask(ApiKey::DeleteTopics, &request)?;
     let (mut deleted, mut refused) = (Vec::new(), Vec::<Value>::new());
     for row in &answer.responses {

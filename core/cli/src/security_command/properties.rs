@@ -10,7 +10,7 @@ use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
 
 /// A user's connection settings. Does not implement `Debug`, because it holds the password.
-pub(super) struct WayIn<'a> {
+pub(super) struct ClientProperties<'a> {
     /// Kafka addresses, separated by commas.
     pub(super) bootstrap: &'a str,
     pub(super) protocol: Protocol,
@@ -24,7 +24,7 @@ pub(super) struct WayIn<'a> {
 }
 
 /// The text of the file.
-impl fmt::Display for WayIn<'_> {
+impl fmt::Display for ClientProperties<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quoted = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"");
         let login = format!(
@@ -76,7 +76,7 @@ mod tests {
         #[test]
         fn any_password_round_trips(password in "\\PC{1,20}") {
             let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
-            let way = WayIn {
+            let way = ClientProperties {
                 bootstrap: "a:1,b:2",
                 protocol: Protocol::SaslSsl,
                 mechanism: Mechanism::ScramSha256,

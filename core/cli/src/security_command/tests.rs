@@ -22,7 +22,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Decodable, StrBytes};
 
 use super::args::{AclArgs, UserArgs};
-use crate::cluster_command::tests::node::{Demands, Node, USER, encoded};
+use crate::cluster_command::tests::node::{Node, SecurityRequirements, USER, encoded};
 use crate::cluster_command::{Failure, Outcome};
 
 #[derive(Parser)]
@@ -124,7 +124,7 @@ struct Place {
 impl Place {
     /// Starts a node and writes the files needed to connect to it.
     fn new() -> Self {
-        let node = Node::start(Demands::new(Protocol::SaslSsl), answer);
+        let node = Node::start(SecurityRequirements::new(Protocol::SaslSsl), answer);
         let place = Self { folder: tempfile::tempdir().unwrap() };
         place.write(
             "admin.properties",

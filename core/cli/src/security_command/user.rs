@@ -25,7 +25,7 @@ use kafka_protocol::protocol::StrBytes;
 use serde_json::{Value, json};
 
 use super::args::{PasswordArgs, UserArgs, UserCommand};
-use super::properties::WayIn;
+use super::properties::ClientProperties;
 use super::{acl, files, password};
 use crate::cluster_command::access;
 use crate::cluster_command::change::progress;
@@ -143,7 +143,7 @@ fn store(
     };
     let request = AlterUserScramCredentialsRequest::default()
         .with_upsertions(mechanisms.iter().map(credential).collect());
-    if access.is_overheard() {
+    if access.is_remote_plaintext() {
         progress(&format!("this connection has no TLS: anyone who intercepts it can authenticate as {name}"));
     }
     // ORDER: write the file first, because it may be the only copy of a generated password.
@@ -189,7 +189,7 @@ fn write_config(
     };
     // The strongest mechanism sorts last.
     let mechanism = mechanisms.iter().max().copied().unwrap_or(Mechanism::ScramSha512);
-    let way_in = WayIn {
+    let way_in = ClientProperties {
         bootstrap: &access.bootstrap,
         protocol: security.protocol,
         mechanism,

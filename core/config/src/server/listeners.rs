@@ -15,7 +15,7 @@ use super::{DEFAULT_LISTENER, Listener, Peer, ServerConfigError};
 use crate::endpoint::Endpoint;
 
 /// Default port of the plaintext listener.
-const USUAL_PORT: u16 = 9092;
+const DEFAULT_PORT: u16 = 9092;
 
 /// A listener as configured, before defaults are applied.
 struct Draft {
@@ -91,7 +91,7 @@ impl Settings {
             }
             None => None,
         };
-        let bind = bind.unwrap_or(Endpoint { host: "127.0.0.1".into(), port: USUAL_PORT });
+        let bind = bind.unwrap_or(Endpoint { host: "127.0.0.1".into(), port: DEFAULT_PORT });
         Ok(Some(Draft {
             name: DEFAULT_LISTENER.to_owned(),
             bind_key: bind_key.to_owned(),

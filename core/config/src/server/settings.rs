@@ -26,7 +26,7 @@ use crate::size::parse_size;
 use crate::timing::RaftTiming;
 
 /// Default replication factor, once the cluster has that many nodes.
-const REPLICATION_FACTOR_USUAL: i16 = 3;
+const REPLICATION_FACTOR_DEFAULT: i16 = 3;
 
 /// Smallest `memory`, `disk_reserve` and `segment_pool` in MiB. A smaller number probably lacks its unit.
 const MEMORY_MIB_MIN: u64 = 128;
@@ -302,7 +302,7 @@ impl Settings {
             kafka.entry("default.replication.factor".into()).or_insert(factor.to_string());
         }
         let factor = kafka.get("default.replication.factor").and_then(|factor| factor.parse().ok());
-        let factor_now = factor.unwrap_or(i32::from(nodes.min(REPLICATION_FACTOR_USUAL)));
+        let factor_now = factor.unwrap_or(i32::from(nodes.min(REPLICATION_FACTOR_DEFAULT)));
         if let Some(in_sync) = self.number("min_insync_replicas", 1, factor_now)? {
             kafka.entry("min.insync.replicas".into()).or_insert(in_sync.to_string());
         }

@@ -83,7 +83,7 @@ impl GroupCoordinator {
         let subscription = subscription.ok_or(ErrorCode::InconsistentGroupProtocol)?;
         let (instance_id, is_new) = (request.group_instance_id.as_deref(), request.member_id.is_empty());
         let id: Name = match is_new {
-            true => format!("{}-{}", instance_id.unwrap_or(sender.client_id), self.draw_id()).into(),
+            true => format!("{}-{}", instance_id.unwrap_or(sender.client_id), self.random_id()).into(),
             false => request.member_id.as_str().into(),
         };
         match instance_id {
@@ -180,7 +180,7 @@ impl GroupCoordinator {
             let id = holder.cloned().unwrap_or_else(|| one.member_id.as_str().into());
             let error = group.identify(&id, instance_id).err();
             if error.is_none() {
-                self.expel(group, &id);
+                self.remove_member(group, &id);
             }
             MemberResponse::default()
                 .with_member_id(one.member_id.clone())

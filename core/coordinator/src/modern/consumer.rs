@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat: joining, heartbeating and leaving, for dynamic and static members.
 
-use chronik_net_codec::modern::{Assignment, ConsumerHeartbeat, HeartbeatAnswer};
+use chronik_net_codec::modern::{Assignment, ConsumerHeartbeat, GroupHeartbeatResponse};
 use chronik_net_codec::{ErrorCode, Fault};
 
 use super::group::ModernGroup;
@@ -13,11 +13,11 @@ impl GroupCoordinator {
         &mut self,
         sender: &Sender<'_>,
         beat: &ConsumerHeartbeat,
-    ) -> Result<HeartbeatAnswer, Fault> {
+    ) -> Result<GroupHeartbeatResponse, Fault> {
         check(beat, sender.waiter.version)?;
         self.check_choices(beat)?;
         let id: Name = if beat.member_id.is_empty() {
-            self.draw_id().to_string().into()
+            self.random_id().to_string().into()
         } else {
             beat.member_id.clone()
         };
@@ -54,7 +54,7 @@ impl GroupCoordinator {
         id: &Name,
         sender: &Sender<'_>,
         beat: &ConsumerHeartbeat,
-    ) -> Result<HeartbeatAnswer, Fault> {
+    ) -> Result<GroupHeartbeatResponse, Fault> {
         let owned: Option<Units> = beat.owned.as_ref().map(|list| units(list, Source::Topic).collect());
         match &beat.instance_id {
             Some(instance_id) if beat.member_epoch == 0 => self.succeed(group, instance_id, id, false)?,
@@ -98,7 +98,7 @@ impl GroupCoordinator {
             let why = format!("Member {holder} has instance id {instance_id}, and has not left the group.");
             return Err(Fault::new(ErrorCode::UnreleasedInstanceId, why));
         }
-        self.expel(group, id);
+        self.remove_member(group, id);
         if let Some(Member { profile, target, current, hidden, .. }) = group.remove(&holder) {
             group.insert(
                 id,
@@ -115,16 +115,20 @@ impl GroupCoordinator {
         id: &Name,
         instance_id: Option<&str>,
         epoch: i32,
-    ) -> Result<HeartbeatAnswer, Fault> {
+    ) -> Result<GroupHeartbeatResponse, Fault> {
         let member = group.identify(id, instance_id)?;
         if epoch == AWAY {
             let current = kept(&member.current, AWAY);
             group.set_current(id, current);
             self.await_step(group, id, false);
         } else {
-            self.expel(group, id);
+            self.remove_member(group, id);
         }
-        Ok(HeartbeatAnswer { member_id: Some(id.clone()), member_epoch: epoch, ..HeartbeatAnswer::default() })
+        Ok(GroupHeartbeatResponse {
+            member_id: Some(id.clone()),
+            member_epoch: epoch,
+            ..GroupHeartbeatResponse::default()
+        })
     }
 
     /// Builds a heartbeat response. The assignment is included only if the client may not have it yet.
@@ -134,15 +138,15 @@ impl GroupCoordinator {
         id: &Name,
         has_news: bool,
         said_epoch: i32,
-    ) -> HeartbeatAnswer {
+    ) -> GroupHeartbeatResponse {
         let current = &group.members[id].current;
         let tells = has_news || said_epoch != current.epoch;
-        HeartbeatAnswer {
+        GroupHeartbeatResponse {
             member_id: Some(id.clone()),
             member_epoch: current.epoch,
             heartbeat_interval_ms: self.heartbeat_interval_ms(group, id),
             assignment: tells.then(|| Assignment { topics: listed(current.assigned.keys(), Source::topic) }),
-            ..HeartbeatAnswer::default()
+            ..GroupHeartbeatResponse::default()
         }
     }
 }

@@ -6,7 +6,7 @@ use chronik_net_codec::modern::{
     Assignment, ConsumerMember, DescribedGroup, DescribedStreamsGroup, DescribedSubtopology,
     DescribedTopology, InternalTopic, ModernResponse, ShareMember, StreamsMember, TopicPartitions,
 };
-use chronik_net_codec::{Fault, OPERATIONS_NOT_ASKED};
+use chronik_net_codec::{AUTHORIZED_OPERATIONS_OMITTED, Fault};
 
 use super::ModernGroups;
 use super::group::ModernGroup;
@@ -139,7 +139,7 @@ impl ModernGroup {
                 .iter()
                 .map(|(id, member)| row(id.clone(), member, member.profile.clone()))
                 .collect(),
-            authorized_operations: OPERATIONS_NOT_ASKED,
+            authorized_operations: AUTHORIZED_OPERATIONS_OMITTED,
         }
     }
 }

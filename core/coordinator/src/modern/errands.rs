@@ -38,7 +38,7 @@ pub(super) struct SharedTopic {
     /// Number of partitions with a state, including states that are still being initialized.
     pub wanted_count: usize,
     /// Whether the topic's states are being deleted.
-    pub is_going: bool,
+    pub is_being_deleted: bool,
     /// The group's position in each partition: the start offset plus the number of finished records above it.
     /// Not persisted.
     pub positions: BTreeMap<i32, i64>,
@@ -46,7 +46,7 @@ pub(super) struct SharedTopic {
 
 impl SharedTopic {
     pub fn is_changing(&self) -> bool {
-        self.is_going || self.ready_count < self.wanted_count
+        self.is_being_deleted || self.ready_count < self.wanted_count
     }
 }
 
@@ -72,7 +72,7 @@ pub(super) enum Then {
     Describe { group: GroupStarts, missing: usize },
 }
 
-struct Errand {
+struct ShareCoordinatorRequest {
     message: ShareMessage,
     purpose: Purpose,
     /// The request is sent only after all appends before this token have completed. `None` until the event
@@ -84,17 +84,17 @@ struct Errand {
 /// A group coordinator's outstanding requests to share coordinators, and the client requests (calls) that
 /// wait for them.
 #[derive(Default)]
-pub(super) struct Errands {
+pub(super) struct ShareCoordinatorRequests {
     /// The number of the most recent request. Numbering starts at a random value, because replies to a
     /// previous coordinator's requests may still arrive.
     last_number: Option<i64>,
-    open: BTreeMap<i64, Errand>,
+    open: BTreeMap<i64, ShareCoordinatorRequest>,
     changes: BTreeMap<ShareKey, i64>,
     last_call: u64,
     calls: BTreeMap<u64, (Waiter, Name, Then)>,
 }
 
-impl Errands {
+impl ShareCoordinatorRequests {
     pub fn next_call(&mut self) -> u64 {
         self.last_call += 1;
         self.last_call
@@ -122,7 +122,7 @@ impl GroupCoordinator {
             .shared
             .entry(known.id)
             .or_insert_with(|| SharedTopic { name: known.name.clone(), ..Default::default() });
-        if topic.is_going || topic.wanted_count >= known.partition_count {
+        if topic.is_being_deleted || topic.wanted_count >= known.partition_count {
             return;
         }
         // Partitions that were added to the topic later start at offset 0, because all of their records are
@@ -138,7 +138,7 @@ impl GroupCoordinator {
     /// Starts deleting a topic's states. Returns whether the group had any.
     pub(super) fn unshare_topic(&mut self, group: &mut ModernGroup, topic_id: Uuid) -> bool {
         let Some(topic) = group.shared.get_mut(&topic_id) else { return false };
-        *topic = SharedTopic { name: topic.name.clone(), is_going: true, ..Default::default() };
+        *topic = SharedTopic { name: topic.name.clone(), is_being_deleted: true, ..Default::default() };
         group.changed.insert(Part::Topics);
         group.topics_seen = None;
         match self.topics.topic_by_id(&topic_id) {
@@ -154,7 +154,7 @@ impl GroupCoordinator {
     pub(super) fn resume_sharing(&mut self, group: &mut ModernGroup) {
         for topic_id in group.shared.keys().copied().collect::<Vec<_>>() {
             match (self.topics.topic_by_id(&topic_id), group.shared.get_mut(&topic_id)) {
-                (Some(known), Some(topic)) if !topic.is_going => {
+                (Some(known), Some(topic)) if !topic.is_being_deleted => {
                     topic.wanted_count = topic.ready_count;
                     self.share_topic(group, &known);
                 }
@@ -183,7 +183,7 @@ impl GroupCoordinator {
         start_offset: i64,
     ) {
         let key = ShareKey { group: group.id.clone(), topic_id, partition };
-        let message = self.send_errand(key.clone(), operation, Purpose::Change);
+        let message = self.send_share_request(key.clone(), operation, Purpose::Change);
         message.state = ShareState { state_epoch: group.epoch, start_offset, ..ShareState::default() };
         let (number, errands) = (message.number, &mut self.modern.errands);
         if let Some(older) = errands.changes.insert(key, number) {
@@ -192,29 +192,30 @@ impl GroupCoordinator {
     }
 
     /// Queues a request, which is sent after the current event has been handled.
-    pub(super) fn send_errand(
+    pub(super) fn send_share_request(
         &mut self,
         key: ShareKey,
         operation: Operation,
         purpose: Purpose,
     ) -> &mut ShareMessage {
-        let last = self.modern.errands.last_number.unwrap_or_else(|| (self.draw_id().as_u128() >> 66) as i64);
+        let last =
+            self.modern.errands.last_number.unwrap_or_else(|| (self.random_id().as_u128() >> 66) as i64);
         let number = *self.modern.errands.last_number.insert(last + 1);
-        self.timers.schedule(TimerKey::Errand(number), self.clock.now_ms);
+        self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.clock.now_ms);
         let message = ShareMessage { number, operation, key, ..ShareMessage::default() };
         &mut self
             .modern
             .errands
             .open
             .entry(number)
-            .or_insert(Errand { message, purpose, after: None, is_sent: false })
+            .or_insert(ShareCoordinatorRequest { message, purpose, after: None, is_sent: false })
             .message
     }
 
     /// Sends or resends a request when its timer fires.
-    pub(crate) fn errand_is_due(&mut self, number: i64) {
+    pub(crate) fn on_share_request_timer(&mut self, number: i64) {
         let mark = self.append_mark();
-        let Errands { open, calls, .. } = &mut self.modern.errands;
+        let ShareCoordinatorRequests { open, calls, .. } = &mut self.modern.errands;
         let Some(errand) = open.get_mut(&number) else { return };
         let is_wanted = match errand.purpose {
             Purpose::Change => true,
@@ -229,13 +230,13 @@ impl GroupCoordinator {
             self.actions.push(Action::Share(errand.message.clone()));
             (errand.is_sent, wait_ms) = (true, AGAIN_MS * 10);
         }
-        self.timers.schedule(TimerKey::Errand(number), self.deadline_in(wait_ms));
+        self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.deadline_in(wait_ms));
     }
 
     /// Handles a share coordinator's reply.
     pub fn share_answered(&mut self, answer: &ShareMessage, now_ms: u64, wall_ms: i64) {
         self.clock = crate::service::Clock { now_ms, wall_ms };
-        let timer = TimerKey::Errand(answer.number);
+        let timer = TimerKey::ShareCoordinatorRequest(answer.number);
         let Some(purpose) = self.modern.errands.open.get(&answer.number).map(|errand| errand.purpose) else {
             return;
         };
@@ -270,7 +271,7 @@ impl GroupCoordinator {
         }
         if !self.modern.errands.is_changing(id, Some(*topic_id)) {
             match group.shared.get_mut(topic_id) {
-                Some(topic) if !topic.is_going => topic.ready_count = topic.wanted_count,
+                Some(topic) if !topic.is_being_deleted => topic.ready_count = topic.wanted_count,
                 _ => drop(group.shared.remove(topic_id)),
             }
             group.topics_seen = None;
@@ -302,8 +303,12 @@ impl GroupCoordinator {
         match (answer.operation, answer.position()) {
             (Operation::Summary, Some(_)) => {
                 (row.start_offset, row.leader_epoch) = (answer.state.start_offset, answer.state.leader_epoch);
-                self.send_errand(answer.key.clone(), Operation::End, Purpose::Describe { call, place })
-                    .state = answer.state.clone();
+                self.send_share_request(
+                    answer.key.clone(),
+                    Operation::End,
+                    Purpose::Describe { call, place },
+                )
+                .state = answer.state.clone();
                 return;
             }
             (_, Some(position)) => row.lag = (answer.end_offset - position).max(0),
@@ -321,7 +326,7 @@ impl GroupCoordinator {
             group.shared.iter().map(|(id, topic)| (*id, topic.ready_count)).collect();
         for (topic_id, count) in counts {
             for partition in 0..count as i32 {
-                self.send_errand(
+                self.send_share_request(
                     ShareKey { group: id.clone(), topic_id, partition },
                     Operation::Summary,
                     Purpose::Position,
@@ -336,10 +341,10 @@ impl GroupCoordinator {
 
     pub(super) fn await_changes(&mut self, waiter: Waiter, group: &Name, then: Then) {
         let call = self.modern.errands.next_call();
-        self.await_errands(call, waiter, group, then);
+        self.await_share_requests(call, waiter, group, then);
     }
 
-    pub(super) fn await_errands(&mut self, call: u64, waiter: Waiter, group: &Name, then: Then) {
+    pub(super) fn await_share_requests(&mut self, call: u64, waiter: Waiter, group: &Name, then: Then) {
         self.modern.errands.calls.insert(call, (waiter, group.clone(), then));
         let timeout_ms = u64::from(self.config.offsets_commit_timeout_ms.unsigned_abs());
         self.timers.schedule(TimerKey::Call(call), self.deadline_in(timeout_ms));

@@ -33,7 +33,7 @@ pub(super) struct ModernGroup {
     /// backwards.
     pub next_target_ms: u64,
     /// Time until which members get a shorter heartbeat interval.
-    pub restless_until_ms: u64,
+    pub fast_heartbeats_until_ms: u64,
     pub members: BTreeMap<Name, Member>,
     /// The regular expressions that members subscribe with.
     pub patterns: BTreeMap<Name, Pattern>,

@@ -86,7 +86,7 @@ impl GroupCoordinator {
     /// that replaces it, if any.
     pub(super) fn erase(&mut self, group: &mut ModernGroup, successor: Option<Change>) {
         for id in group.members.keys().cloned().collect::<Vec<_>>() {
-            self.expel(group, &id);
+            self.remove_member(group, &id);
         }
         let mut parts = group.take_changed();
         parts.extend([Part::Group, Part::TargetEpoch]);

@@ -14,13 +14,13 @@ use crate::{GroupCoordinator, Name};
 /// Factor by which the heartbeat interval is shortened while a group is rebalancing. A member learns of
 /// changes only through heartbeats, and moving a partition takes a heartbeat from the old owner and another
 /// from the new owner.
-const HURRY: u64 = 10;
+const HEARTBEAT_SPEEDUP: u64 = 10;
 /// Maximum number of heartbeats per second from a whole group at the shortened interval.
-const HURRIED_PER_SECOND_MAX: u64 = 2_000;
-const HURRIED_INTERVAL_MS_MIN: u64 = 100;
+const FAST_HEARTBEATS_PER_SECOND_MAX: u64 = 2_000;
+const FAST_HEARTBEAT_INTERVAL_MS_MIN: u64 = 100;
 /// Granularity to which member timers are rounded down, so that many timers fire in the same shard step.
 /// Nearly all sessions have been renewed by the time their timer fires.
-const LOOK_TOGETHER_MS: u64 = 100;
+const TIMER_GRANULARITY_MS: u64 = 100;
 
 impl GroupCoordinator {
     /// Runs `work` on a group of the given kind and appends the resulting changes. If `joins` is set, a
@@ -58,9 +58,9 @@ impl GroupCoordinator {
             match group.kind {
                 Kind::Consumer => {}
                 Kind::Share => self.share_topics(group),
-                Kind::Streams => group.look_at_topology(&*self.topics),
+                Kind::Streams => group.recheck_topology(&*self.topics),
             }
-            group.look_at_topics(&*self.topics);
+            group.recheck_topics(&*self.topics);
         }
         group.assign_if_due(&*self.topics, self.clock);
     }
@@ -107,7 +107,7 @@ impl GroupCoordinator {
     fn watch(&mut self, group: &Name, id: &Name, member: &mut Member) {
         let due_ms = due_ms(member);
         if member.timer_ms.is_none_or(|timer_ms| due_ms < timer_ms) {
-            let due_ms = Some(due_ms - due_ms % LOOK_TOGETHER_MS)
+            let due_ms = Some(due_ms - due_ms % TIMER_GRANULARITY_MS)
                 .filter(|at_ms| *at_ms > self.clock.now_ms)
                 .unwrap_or(due_ms);
             member.timer_ms = Some(due_ms);
@@ -127,14 +127,14 @@ impl GroupCoordinator {
                 let why =
                     if is_silent { "its session timed out" } else { "it exceeded its rebalance timeout" };
                 tracing::info!(group = &**group_id, member = &**id, "removing a group member: {why}");
-                self.expel(&mut group, id);
+                self.remove_member(&mut group, id);
             }
         }
         self.put_back(group);
     }
 
     /// Removes a member permanently and releases its units.
-    pub(super) fn expel(&mut self, group: &mut ModernGroup, id: &Name) {
+    pub(super) fn remove_member(&mut self, group: &mut ModernGroup, id: &Name) {
         self.timers.cancel(&TimerKey::Member { group: group.id.clone(), member_id: id.clone() });
         if let Some(member) = group.remove(id) {
             group.application.member_has_gone(&member, group.members.is_empty());
@@ -148,11 +148,12 @@ impl GroupCoordinator {
     /// Returns the interval until a member's next heartbeat.
     pub(super) fn heartbeat_interval_ms(&self, group: &ModernGroup, id: &Name) -> i32 {
         let (usual_ms, count) = (group.limits().heartbeat_interval_ms, group.members.len() as u64);
-        let is_hurried = (count > 1 && self.clock.now_ms < group.restless_until_ms)
+        let is_hurried = (count > 1 && self.clock.now_ms < group.fast_heartbeats_until_ms)
             || !group.is_settled(&group.members[id])
             || group.shared.values().any(|topic| topic.is_changing());
-        let hurried_ms =
-            (usual_ms / HURRY).max(count * 1_000 / HURRIED_PER_SECOND_MAX).max(HURRIED_INTERVAL_MS_MIN);
+        let hurried_ms = (usual_ms / HEARTBEAT_SPEEDUP)
+            .max(count * 1_000 / FAST_HEARTBEATS_PER_SECOND_MAX)
+            .max(FAST_HEARTBEAT_INTERVAL_MS_MIN);
         i32::try_from(if is_hurried { hurried_ms.min(usual_ms) } else { usual_ms }).unwrap_or(i32::MAX)
     }
 }

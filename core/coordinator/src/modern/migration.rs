@@ -44,7 +44,7 @@ impl GroupCoordinator {
             classic
                 .members
                 .into_values()
-                .for_each(|member| self.dismiss(member, ResponseError::RebalanceInProgress));
+                .for_each(|member| self.fail_pending_requests(member, ResponseError::RebalanceInProgress));
         }
         group.replaces_classic = true;
         self.renew_all(&mut group);

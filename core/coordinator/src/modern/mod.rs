@@ -55,13 +55,13 @@ use chronik_net_codec::{ErrorCode, Fault, Wire};
 pub use self::renewal::Renewal;
 pub use self::settings::{Kind, Limits, Settings, ShareSettings, StartAt};
 
-use self::errands::Errands;
+use self::errands::ShareCoordinatorRequests;
 use self::group::ModernGroup;
 use super::member::Waiter;
 use super::{AppendToken, GroupCoordinator, GroupResponse, Name};
 
 /// Determines which topics a client is authorized to see.
-pub trait TopicSight: std::fmt::Debug + Send + Sync {
+pub trait TopicVisibility: std::fmt::Debug + Send + Sync {
     /// Whether the client may describe this topic.
     fn sees(&self, topic: &str) -> bool;
 }
@@ -77,7 +77,7 @@ pub(super) struct ModernGroups {
     /// A counter that is incremented on each change of the cluster metadata. A group rechecks its topics if
     /// it last checked them at an older version.
     pub(super) topics_version: u64,
-    errands: Errands,
+    errands: ShareCoordinatorRequests,
     /// The last group checked by the expiry scan in progress.
     expiry_cursor: Option<Name>,
 }
@@ -88,7 +88,7 @@ pub(super) struct Sender<'a> {
     pub(super) client_id: &'a str,
     pub(super) client_host: &'a str,
     /// `None` if the client may see every topic.
-    pub(super) sight: Option<Arc<dyn TopicSight>>,
+    pub(super) sight: Option<Arc<dyn TopicVisibility>>,
 }
 
 impl ModernGroups {
@@ -175,3 +175,7 @@ fn require_small(said: Option<&impl Wire>) -> Result<(), Fault> {
 fn is_blank(text: Option<&Name>) -> bool {
     text.is_some_and(|text| text.trim().is_empty())
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::TopicVisibility as TopicSight;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use chronik_net_codec::{ErrorCode, Fault};
 use regex::bytes::{Regex, RegexBuilder};
 
-use super::TopicSight;
+use super::TopicVisibility;
 use super::group::ModernGroup;
 use super::re2;
 use super::records::Part;
@@ -20,7 +20,7 @@ use crate::{GroupCoordinator, Name};
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
 /// Maximum delay before an expression is re-evaluated after a metadata change. The delay is one millisecond
 /// per topic in the cluster.
-const REST_MS_MAX: u64 = 10_000;
+const REEVALUATION_DELAY_MS_MAX: u64 = 10_000;
 
 /// A regular expression that members subscribe with.
 #[derive(Default)]
@@ -51,7 +51,12 @@ pub(super) fn compile(text: &str) -> Result<Regex, Fault> {
 impl GroupCoordinator {
     /// Updates the topics that a member's expression matches, using the current metadata and the member's
     /// permissions.
-    pub(super) fn match_topics(&self, group: &mut ModernGroup, id: &Name, sight: Option<&dyn TopicSight>) {
+    pub(super) fn match_topics(
+        &self,
+        group: &mut ModernGroup,
+        id: &Name,
+        sight: Option<&dyn TopicVisibility>,
+    ) {
         let Some(text) = group.members[id].profile.topic_regex.clone() else { return };
         if group.patterns.get_mut(&text).is_some_and(|pattern| self.renew_pattern(&text, pattern)) {
             group.changed.insert(Part::Regex(text.clone()));
@@ -83,7 +88,7 @@ impl GroupCoordinator {
         pattern.compiled = pattern.compiled.take().or_else(|| compile(text).ok());
         let names = self.topics.names();
         pattern.topics_seen = version;
-        pattern.rests_until_ms = self.deadline_in((names.len() as u64).min(REST_MS_MAX));
+        pattern.rests_until_ms = self.deadline_in((names.len() as u64).min(REEVALUATION_DELAY_MS_MAX));
         let matches =
             |name: &&Name| pattern.compiled.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()));
         let topics: BTreeSet<Name> = names.into_iter().filter(matches).cloned().collect();

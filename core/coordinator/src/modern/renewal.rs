@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use chronik_net_codec::modern::{
-    ConsumerHeartbeat, HeartbeatAnswer, ModernRequest, ModernResponse, ShareHeartbeat,
+    ConsumerHeartbeat, GroupHeartbeatResponse, ModernRequest, ModernResponse, ShareHeartbeat,
 };
 
 use super::Kind;
@@ -81,7 +81,7 @@ impl GroupCoordinator {
         let group = self.modern.groups.get_mut(group_id).filter(|group| {
             (group.kind, group.epoch, group.target_epoch) == (kind, epoch, epoch)
                 && group.topics_seen == Some(self.modern.topics_version)
-                && group.restless_until_ms <= now_ms
+                && group.fast_heartbeats_until_ms <= now_ms
                 && !group.shared.values().any(|topic| topic.is_changing())
                 && Arc::ptr_eq(&group.settings, &self.topics.settings(group_id))
         })?;
@@ -91,11 +91,11 @@ impl GroupCoordinator {
             renewal.fits(member) && member.timer_ms.is_some_and(|timer_ms| timer_ms <= ends_ms)
         })?;
         member.session_ends_ms = ends_ms;
-        let answer = HeartbeatAnswer {
+        let answer = GroupHeartbeatResponse {
             member_id: Some(member_id.clone()),
             member_epoch: epoch,
             heartbeat_interval_ms,
-            ..HeartbeatAnswer::default()
+            ..GroupHeartbeatResponse::default()
         };
         Some(match kind {
             Kind::Share => ModernResponse::ShareGroupHeartbeat(answer),

@@ -5,7 +5,7 @@
 
 use chronik_net_codec::modern::{
     AlterShareOffsets, AlteredStart, ChangedOffsets, DeleteShareOffsets, DeletedStarts, DescribeShareOffsets,
-    GroupStarts, HeartbeatAnswer, ModernResponse, Partitions, ShareHeartbeat, Start, TopicRows,
+    GroupHeartbeatResponse, GroupStarts, ModernResponse, Partitions, ShareHeartbeat, Start, TopicRows,
 };
 use chronik_net_codec::{ErrorCode, Fault};
 use kafka_protocol::messages::DeleteGroupsRequest;
@@ -23,7 +23,7 @@ impl GroupCoordinator {
         &mut self,
         sender: &Sender<'_>,
         beat: &ShareHeartbeat,
-    ) -> Result<HeartbeatAnswer, Fault> {
+    ) -> Result<GroupHeartbeatResponse, Fault> {
         let (id, epoch) = (&beat.member_id, beat.member_epoch);
         require(
             !is_blank(Some(id)) && id.len() <= MEMBER_ID_BYTES_MAX,
@@ -97,9 +97,9 @@ impl GroupCoordinator {
         let call = self.modern.errands.next_call();
         let then = Then::Describe { group, missing: wanted.len() };
         for (place, key) in wanted {
-            self.send_errand(key, Operation::Summary, Purpose::Describe { call, place });
+            self.send_share_request(key, Operation::Summary, Purpose::Describe { call, place });
         }
-        self.await_errands(call, waiter, &asked.group_id, then);
+        self.await_share_requests(call, waiter, &asked.group_id, then);
     }
 
     /// Handles AlterShareGroupOffsets, which discards the delivery state of the given partitions.
@@ -118,7 +118,7 @@ impl GroupCoordinator {
                         Some(_) if row.start_offset < -1 => {
                             Fault::new(ErrorCode::InvalidRequest, "The offset is negative.")
                         }
-                        Some(known) if group.shared[&known.id].is_going => {
+                        Some(known) if group.shared[&known.id].is_being_deleted => {
                             ErrorCode::CoordinatorLoadInProgress.into()
                         }
                         Some(known) => {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use chronik_net_codec::modern::{
-    EndpointPartitions, Partitions, Status, StreamsAnswer, StreamsHeartbeat, Subtopology, TaskIds, Tasks,
-    Topology,
+    EndpointPartitions, Partitions, Status, StreamsHeartbeat, StreamsHeartbeatResponse, Subtopology, TaskIds,
+    Tasks, Topology,
 };
 use chronik_net_codec::{Fault, Unsent};
 
@@ -17,7 +17,7 @@ use super::{Kind, Sender, is_blank, require, require_small};
 use crate::{GroupCoordinator, Name, Topics};
 
 /// Heartbeat interval while the application's internal topics are being created.
-const MAKING_INTERVAL_MS: i32 = 500;
+const TOPIC_CREATION_INTERVAL_MS: i32 = 500;
 
 /// The state of a streams group other than its members.
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl Application {
 impl ModernGroup {
     /// Rechecks the topology against the topics. Increments the group epoch if the topology's validity or the
     /// standby count changed.
-    pub fn look_at_topology(&mut self, topics: &dyn Topics) {
+    pub fn recheck_topology(&mut self, topics: &dyn Topics) {
         let application = &mut self.application;
         application.layout = Layout::new(application.subtopologies(), topics);
         let now = (application.layout.obstacle.is_none(), self.settings.standby_count);
@@ -164,7 +164,7 @@ impl GroupCoordinator {
         &mut self,
         sender: &Sender<'_>,
         beat: &StreamsHeartbeat,
-    ) -> Result<StreamsAnswer, Fault> {
+    ) -> Result<StreamsHeartbeatResponse, Fault> {
         check(beat)?;
         let mut topology = beat.topology.clone();
         if let Some(topology) = &mut topology {
@@ -180,11 +180,11 @@ impl GroupCoordinator {
                 group.application.stopped_by.get_or_insert_with(|| id.clone());
             }
             this.leave(group, id, None, LEAVES)?;
-            Ok(StreamsAnswer {
+            Ok(StreamsHeartbeatResponse {
                 member_id: id.clone(),
                 member_epoch: LEAVES,
                 status: Some(Vec::new()),
-                ..StreamsAnswer::default()
+                ..StreamsHeartbeatResponse::default()
             })
         })
     }
@@ -195,7 +195,7 @@ impl GroupCoordinator {
         sender: &Sender<'_>,
         beat: &StreamsHeartbeat,
         topology: Option<Topology>,
-    ) -> Result<StreamsAnswer, Fault> {
+    ) -> Result<StreamsHeartbeatResponse, Fault> {
         let (id, is_first) = (&beat.member_id, group.members.is_empty());
         let lists = beat.active.as_ref().zip(beat.standby.as_ref());
         let owned: Option<Units> = lists.map(|(active, standby)| {
@@ -237,17 +237,17 @@ impl GroupCoordinator {
         group: &ModernGroup,
         beat: &StreamsHeartbeat,
         tells_tasks: bool,
-    ) -> StreamsAnswer {
+    ) -> StreamsHeartbeatResponse {
         let (id, application) = (&beat.member_id, &group.application);
         let member = &group.members[id];
         let usual_ms = i32::try_from(group.limits().heartbeat_interval_ms).unwrap_or(i32::MAX);
         let has_old_endpoints = beat.member_epoch == 0 || beat.endpoint_epoch != application.endpoint_epoch;
-        let mut answer = StreamsAnswer {
+        let mut answer = StreamsHeartbeatResponse {
             member_id: id.clone(),
             member_epoch: member.current.epoch,
             heartbeat_interval_ms: match application.layout.obstacle.as_ref().map(|status| status.code) {
                 None => self.heartbeat_interval_ms(group, id),
-                Some(Status::MISSING_INTERNAL_TOPICS) => usual_ms.min(MAKING_INTERVAL_MS),
+                Some(Status::MISSING_INTERNAL_TOPICS) => usual_ms.min(TOPIC_CREATION_INTERVAL_MS),
                 // Do not shorten the interval: clients wait only two heartbeat intervals for missing source
                 // topics to appear.
                 Some(_) => usual_ms,
@@ -256,7 +256,7 @@ impl GroupCoordinator {
             endpoint_epoch: application.endpoint_epoch,
             endpoints: has_old_endpoints.then(|| group.endpoints(&*self.topics)),
             missing_topics: Unsent(application.layout.missing.clone()),
-            ..StreamsAnswer::default()
+            ..StreamsHeartbeatResponse::default()
         };
         if tells_tasks {
             let Tasks { active, standby, warmup } = tasks(member.current.assigned.keys());

@@ -26,7 +26,7 @@ impl ModernGroup {
 
     /// Increments the group epoch if the group's topics have changed. Racks are ignored because no assignor
     /// uses them.
-    pub fn look_at_topics(&mut self, topics: &dyn Topics) {
+    pub fn recheck_topics(&mut self, topics: &dyn Topics) {
         // FNV-1a, which is stable across nodes and versions.
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         let known = self.known_topics(topics).into_iter();
@@ -53,7 +53,7 @@ impl ModernGroup {
         }
         targets.into_iter().for_each(|(id, target)| self.set_target(&id, target));
         (self.target_epoch, self.target_wall_ms) = (self.epoch, clock.wall_ms);
-        self.restless_until_ms = clock.now_ms + 2 * self.limits().heartbeat_interval_ms;
+        self.fast_heartbeats_until_ms = clock.now_ms + 2 * self.limits().heartbeat_interval_ms;
         self.changed.insert(Part::TargetEpoch);
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use chronik_net_codec::modern::Acknowledgement;
 
-use super::window::{Holder, RENEW, Taking, Window};
+use super::window::{Acquisition, Holder, RENEW, Window};
 use super::*;
 use crate::modern::Settings;
 use crate::tests::table;
@@ -23,8 +23,14 @@ fn window() -> Window {
 /// offset, last offset, delivery count).
 fn take(window: &mut Window, member: &str, end: i64, (left, is_exact): (i64, bool)) -> Vec<(i64, i64, i16)> {
     let holder = &Holder { member: member.into(), session: 1 };
-    let mut taking =
-        Taking { holder, until_ms: 30_000, left, is_exact, range_records: i64::MAX, acquired: Vec::new() };
+    let mut taking = Acquisition {
+        holder,
+        until_ms: 30_000,
+        left,
+        is_exact,
+        range_records: i64::MAX,
+        acquired: Vec::new(),
+    };
     for first in (0..end).step_by(500) {
         window.acquire(first, end.min(first + 500), &mut taking);
     }

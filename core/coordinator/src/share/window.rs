@@ -57,7 +57,7 @@ struct Run {
 
 /// The parameters and result of one fetch's acquisition in a partition.
 #[derive(Debug)]
-pub struct Taking<'a> {
+pub struct Acquisition<'a> {
     /// The member that acquires the records.
     pub holder: &'a Holder,
     /// Time at which the locks expire.
@@ -164,7 +164,7 @@ impl Window {
     }
 
     /// Acquires the available records of one batch of the partition log. Returns whether any were acquired.
-    pub fn acquire(&mut self, first: i64, end: i64, taking: &mut Taking<'_>) -> bool {
+    pub fn acquire(&mut self, first: i64, end: i64, taking: &mut Acquisition<'_>) -> bool {
         let (before, mut from) = (self.version, first);
         while taking.left > 0
             && let Some(run) = self.available_from(from).filter(|run| run.first < end)
@@ -196,7 +196,7 @@ impl Window {
     }
 
     /// Returns how many of the first `length` records of a run a fetch may acquire.
-    fn portion(&self, run: &Run, length: i64, taking: &mut Taking<'_>) -> i64 {
+    fn portion(&self, run: &Run, length: i64, taking: &mut Acquisition<'_>) -> i64 {
         let limit = self.settings.deliveries_max;
         if run.count < ((limit + 1) / 2).max(2) {
             let is_new = run.first >= self.end();
@@ -381,3 +381,7 @@ pub fn not_acquired() -> Fault {
         "A record is not acquired by this member: its lock may have expired.",
     )
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::Acquisition as Taking;

@@ -312,7 +312,7 @@ fn check(coordinator: &GroupCoordinator) {
         check_members(group);
         for member in group.members.values() {
             assert!(
-                member.is_excused() || is_scheduled(session(&member.id)),
+                member.is_exempt_from_timeout() || is_scheduled(session(&member.id)),
                 "no session timer for {member:?}"
             );
         }

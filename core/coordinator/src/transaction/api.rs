@@ -34,12 +34,12 @@ pub struct TransactionRequest {
     /// The transactional id.
     pub id: Name,
     /// The requested operation.
-    pub question: TransactionQuestion,
+    pub question: TransactionOperation,
 }
 
 /// An operation of a transaction coordinator.
 #[derive(Clone, Debug)]
-pub enum TransactionQuestion {
+pub enum TransactionOperation {
     /// InitProducerId: a producer starts or restarts.
     Init {
         /// The transaction timeout.
@@ -74,7 +74,7 @@ pub enum TransactionQuestion {
         commits: bool,
         /// The transaction version: 2 for clients whose epoch is bumped at the end of each transaction.
         version: i16,
-        /// As in [`TransactionQuestion::Init`].
+        /// As in [`TransactionOperation::Init`].
         spare: Option<i64>,
     },
     /// DescribeTransactions.
@@ -97,7 +97,7 @@ pub struct ListFilter {
 
 /// The response of a transaction coordinator.
 #[derive(Clone, Debug, PartialEq)]
-pub enum TransactionAnswer {
+pub enum TransactionResponse {
     /// The producer id and epoch that the client must use next.
     Producer(ProducerEpoch),
     /// The request must be repeated with an unused producer id.
@@ -133,7 +133,7 @@ pub struct TransactionView {
 
 /// A marker to be written by the leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MarkerOrder {
+pub struct WriteMarkerRequest {
     /// The token to pass back with the result.
     pub token: u64,
     /// The partition.
@@ -142,7 +142,7 @@ pub struct MarkerOrder {
     pub producer: ProducerEpoch,
     /// The marker: commit or abort, and the coordinator epoch.
     pub marker: Marker,
-    /// As in [`TransactionQuestion::End`].
+    /// As in [`TransactionOperation::End`].
     pub version: i16,
 }
 

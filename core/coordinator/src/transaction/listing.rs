@@ -9,7 +9,7 @@ use crate::Name;
 
 /// Transaction statistics of one coordinator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TransactionFigures {
+pub struct TransactionStats {
     /// Number of open transactions.
     pub open: usize,
     /// Age of the oldest open transaction.
@@ -20,7 +20,7 @@ pub struct TransactionFigures {
     pub aborted: u64,
 }
 
-impl TransactionFigures {
+impl TransactionStats {
     /// Combines the statistics of two coordinators.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
@@ -49,10 +49,10 @@ impl TransactionCoordinator {
 
     /// Returns the current statistics.
     #[must_use]
-    pub fn figures(&self, wall_ms: i64) -> TransactionFigures {
+    pub fn figures(&self, wall_ms: i64) -> TransactionStats {
         let began_ms = self.open.first().map(|(began_ms, _)| *began_ms);
         let oldest_ms = began_ms.map_or(0, |began_ms| wall_ms.saturating_sub(began_ms).max(0).unsigned_abs());
-        TransactionFigures { open: self.open.len(), oldest_ms, ..self.figures }
+        TransactionStats { open: self.open.len(), oldest_ms, ..self.figures }
     }
 
     /// Updates the statistics after an id has changed state.

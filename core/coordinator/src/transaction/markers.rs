@@ -6,7 +6,7 @@
 use chronik_net_codec::ErrorCode;
 use chronik_wal_format::records::Marker;
 
-use super::api::{MarkerOrder, TopicPartition};
+use super::api::{TopicPartition, WriteMarkerRequest};
 use super::service::{Due, TransactionCoordinator};
 use super::state::State;
 use crate::{Action, Name};
@@ -39,16 +39,16 @@ impl TransactionCoordinator {
             if let Some(known) = self.transactions.get_mut(id) {
                 known.missing.insert(partition, number);
             }
-            self.ask_for_marker(number);
+            self.request_marker(number);
         }
         self.complete_if_marked(id);
     }
 
     /// Sends the request for a missing marker.
-    pub(super) fn ask_for_marker(&mut self, number: u64) {
+    pub(super) fn request_marker(&mut self, number: u64) {
         let Some(Missing { id, partition }) = self.markers.get(&number) else { return };
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
-        let order = MarkerOrder {
+        let order = WriteMarkerRequest {
             token: number,
             partition: partition.clone(),
             producer: value.producer(),
@@ -66,19 +66,19 @@ impl TransactionCoordinator {
             return;
         }
         match error {
-            ErrorCode::None => self.marker_is_there(number),
+            ErrorCode::None => self.marker_done(number),
             // A newer coordinator or producer epoch has taken over, so any marker that was needed has been
             // written.
             ErrorCode::InvalidProducerEpoch | ErrorCode::TransactionCoordinatorFenced => {
                 tracing::info!(%error, "skipping a transaction marker: the partition has a newer coordinator or producer epoch");
-                self.marker_is_there(number);
+                self.marker_done(number);
             }
             _ => self.timers.schedule(Due::Marker(number), self.now_ms + RETRY_MS),
         }
     }
 
     /// Records that a partition does not need its marker any more.
-    pub(super) fn marker_is_there(&mut self, number: u64) {
+    pub(super) fn marker_done(&mut self, number: u64) {
         let Some(Missing { id, partition }) = self.markers.remove(&number) else { return };
         self.timers.cancel(&Due::Marker(number));
         if let Some(known) = self.transactions.get_mut(&id) {

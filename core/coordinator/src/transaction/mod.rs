@@ -33,9 +33,16 @@ mod state;
 mod tests;
 
 pub use api::{
-    ListFilter, MarkerOrder, ProducerEpoch, TopicPartition, TransactionAnswer, TransactionConfig,
-    TransactionQuestion, TransactionRequest, TransactionView,
+    ListFilter, ProducerEpoch, TopicPartition, TransactionConfig, TransactionOperation, TransactionRequest,
+    TransactionResponse, TransactionView, WriteMarkerRequest,
 };
-pub use listing::TransactionFigures;
+pub use listing::TransactionStats;
 pub use service::TransactionCoordinator;
 pub use state::State;
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::{
+    TransactionOperation as TransactionQuestion, TransactionResponse as TransactionAnswer,
+    TransactionStats as TransactionFigures, WriteMarkerRequest as MarkerOrder,
+};

@@ -9,7 +9,7 @@ use chronik_net_codec::ErrorCode;
 use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::api::{
-    ListFilter, ProducerEpoch, TopicPartition, TransactionAnswer, TransactionQuestion, TransactionRequest,
+    ListFilter, ProducerEpoch, TopicPartition, TransactionOperation, TransactionRequest, TransactionResponse,
 };
 use super::service::{Due, TransactionCoordinator};
 use super::state::{BUMPS_FROM, Begun, State, TransactionValue};
@@ -26,40 +26,40 @@ const PARTITIONS_MAX: usize = 100_000;
 impl TransactionCoordinator {
     pub(super) fn serve(&mut self, call: CallId, request: TransactionRequest) {
         let TransactionRequest { id, question } = request;
-        if let TransactionQuestion::List(filter) = &question {
+        if let TransactionOperation::List(filter) = &question {
             return self.list(call, filter);
         }
         if id.is_empty() || id.len() > STRING_BYTES_MAX {
             return self.refuse(call, ErrorCode::InvalidRequest);
         }
         match question {
-            TransactionQuestion::Init { timeout_ms, former, spare } => {
+            TransactionOperation::Init { timeout_ms, former, spare } => {
                 self.init(call, &id, timeout_ms, former, spare);
             }
-            TransactionQuestion::Add { producer, partitions, version } => {
+            TransactionOperation::Add { producer, partitions, version } => {
                 self.add(call, &id, producer, partitions, version);
             }
-            TransactionQuestion::Verify { producer, partitions } => {
+            TransactionOperation::Verify { producer, partitions } => {
                 match self.verify(&id, producer, &partitions) {
                     Ok(parts) => self.confirm(call, &id, &partitions, parts),
                     Err(error) => self.refuse(call, error),
                 }
             }
-            TransactionQuestion::End { producer, commits, version, spare } => {
+            TransactionOperation::End { producer, commits, version, spare } => {
                 self.end(call, &id, producer, commits, version, spare);
             }
-            TransactionQuestion::Describe => {
+            TransactionOperation::Describe => {
                 let view = self.transactions.get(&id).and_then(|known| known.view(&id));
-                let answer = view.map(|view| TransactionAnswer::Described(Box::new(view)));
-                let unknown = TransactionAnswer::Refused(ErrorCode::TransactionalIdNotFound);
+                let answer = view.map(|view| TransactionResponse::Described(Box::new(view)));
+                let unknown = TransactionResponse::Refused(ErrorCode::TransactionalIdNotFound);
                 self.reply(call, answer.unwrap_or(unknown));
             }
-            TransactionQuestion::List(_) => {}
+            TransactionOperation::List(_) => {}
         }
     }
 
     fn list(&mut self, call: CallId, filter: &ListFilter) {
-        let answer = TransactionAnswer::Listed(self.wanted_views(filter));
+        let answer = TransactionResponse::Listed(self.wanted_views(filter));
         self.reply(call, answer);
     }
 
@@ -76,7 +76,7 @@ impl TransactionCoordinator {
         }
         let Some(known) = self.transactions.get(id) else {
             let Some(producer_id) = spare else {
-                return self.reply(call, TransactionAnswer::NeedsProducerId);
+                return self.reply(call, TransactionResponse::NeedsProducerId);
             };
             if !self.has_room() {
                 return self.refuse(call, ErrorCode::CoordinatorNotAvailable);
@@ -84,7 +84,7 @@ impl TransactionCoordinator {
             let first = TransactionValue::first(producer_id, timeout_ms, self.wall_ms);
             return self.begin_as(call, id, first);
         };
-        let again = TransactionQuestion::Init { timeout_ms, former, spare };
+        let again = TransactionOperation::Init { timeout_ms, former, spare };
         let Some(value) = known.value.as_ref().filter(|_| !known.is_moving) else {
             return self.wait(call, id, again);
         };
@@ -102,7 +102,7 @@ impl TransactionCoordinator {
             State::Empty | State::CompleteCommit | State::CompleteAbort => {
                 match value.begun(former, spare, timeout_ms, self.wall_ms) {
                     Begun::Next(next) => self.begin_as(call, id, next),
-                    Begun::NeedsProducerId => self.reply(call, TransactionAnswer::NeedsProducerId),
+                    Begun::NeedsProducerId => self.reply(call, TransactionResponse::NeedsProducerId),
                     Begun::Fenced => self.refuse(call, ErrorCode::ProducerFenced),
                 }
             }
@@ -110,7 +110,7 @@ impl TransactionCoordinator {
     }
 
     fn begin_as(&mut self, call: CallId, id: &Name, value: TransactionValue) {
-        let answer = TransactionAnswer::Producer(value.producer());
+        let answer = TransactionResponse::Producer(value.producer());
         self.begin_transition(id, Some(value), Some((call, answer)));
     }
 
@@ -127,7 +127,7 @@ impl TransactionCoordinator {
         };
         let value = known.value.as_ref().filter(|value| !known.is_moving && !value.state.is_ending());
         let Some(value) = value else {
-            return self.wait(call, id, TransactionQuestion::Add { producer, partitions, version });
+            return self.wait(call, id, TransactionOperation::Add { producer, partitions, version });
         };
         if let Some(error) = stranger(value, producer) {
             return self.refuse(call, error);
@@ -138,13 +138,13 @@ impl TransactionCoordinator {
         let Some(value) = self.transactions.get(id).and_then(|known| known.value.as_ref()) else { return };
         let are_in = partitions.iter().all(|partition| value.partitions.contains(partition));
         if value.state == State::Ongoing && are_in {
-            return self.reply(call, TransactionAnswer::Added);
+            return self.reply(call, TransactionResponse::Added);
         }
         if value.partitions.len() + partitions.len() > PARTITIONS_MAX {
             return self.refuse(call, ErrorCode::InvalidRequest);
         }
         let next = value.with_partitions(partitions, version, self.wall_ms);
-        self.begin_transition(id, Some(next), Some((call, TransactionAnswer::Added)));
+        self.begin_transition(id, Some(next), Some((call, TransactionResponse::Added)));
     }
 
     /// Adds the topic id to each partition. Returns `None` if any partition does not exist.
@@ -161,7 +161,7 @@ impl TransactionCoordinator {
     #[must_use]
     pub fn names_unknown_topics(&self, request: &TransactionRequest) -> bool {
         match &request.question {
-            TransactionQuestion::Add { partitions, .. } => {
+            TransactionOperation::Add { partitions, .. } => {
                 self.is_active() && self.named(partitions).is_none()
             }
             _ => false,
@@ -202,7 +202,7 @@ impl TransactionCoordinator {
             confirmed.filter_map(|(partition, _)| self.named(std::slice::from_ref(partition))).flatten();
         let recreated: Vec<TopicPartition> =
             current.filter(|current| !value.partitions.contains(current)).collect();
-        let answer = TransactionAnswer::Verified(parts);
+        let answer = TransactionResponse::Verified(parts);
         if recreated.is_empty() || is_planted(Bug::VerifiedByName) {
             return self.reply(call, answer);
         }
@@ -232,26 +232,26 @@ impl TransactionCoordinator {
         let Some(known) = self.transactions.get(id) else {
             return self.refuse(call, ErrorCode::InvalidProducerIdMapping);
         };
-        let again = TransactionQuestion::End { producer, commits, version, spare };
+        let again = TransactionOperation::End { producer, commits, version, spare };
         let Some(value) = &known.value else { return self.wait(call, id, again) };
         let judged = match version >= BUMPS_FROM {
             true if known.is_moving => Err(ErrorCode::ConcurrentTransactions),
-            true => value.judge_end_with_bump(producer, commits),
-            false => value.judge_end(producer, commits, known.is_moving),
+            true => value.validate_end_with_bump(producer, commits),
+            false => value.validate_end(producer, commits, known.is_moving),
         };
         match judged {
             Err(ErrorCode::ConcurrentTransactions) => self.wait(call, id, again),
             Err(error) => self.refuse(call, error),
             Ok(End::Again) => {
-                let answer = TransactionAnswer::Producer(value.producer());
+                let answer = TransactionResponse::Producer(value.producer());
                 self.reply(call, answer);
             }
             Ok(End::Begin) if value.needs_next_producer(version) && spare.is_none() => {
-                self.reply(call, TransactionAnswer::NeedsProducerId);
+                self.reply(call, TransactionResponse::NeedsProducerId);
             }
             Ok(End::Begin) => {
                 let next = value.ended(commits, version, spare, self.wall_ms);
-                let answer = TransactionAnswer::Producer(next.completed(self.wall_ms).producer());
+                let answer = TransactionResponse::Producer(next.completed(self.wall_ms).producer());
                 self.begin_transition(id, Some(next), Some((call, answer)));
             }
         }
@@ -260,11 +260,11 @@ impl TransactionCoordinator {
 
 impl TransactionCoordinator {
     /// Queues a request until the pending operation ends. The request is rejected if that takes too long.
-    fn wait(&mut self, call: CallId, id: &Name, question: TransactionQuestion) {
+    fn wait(&mut self, call: CallId, id: &Name, question: TransactionOperation) {
         let known = self.transactions.get_mut(id).filter(|known| known.waiting.len() < WAITING_MAX);
         let Some(known) = known else { return self.refuse(call, ErrorCode::ConcurrentTransactions) };
         known.waiting.push((call, TransactionRequest { id: id.clone(), question }));
-        let patience = Due::Patience(id.clone());
+        let patience = Due::WaitTimeout(id.clone());
         if !self.timers.is_scheduled(&patience) {
             self.timers.schedule(patience, self.now_ms + PATIENCE_MS);
         }
@@ -289,7 +289,7 @@ pub(super) enum End {
 
 impl TransactionValue {
     /// Validates EndTxn from a client whose epoch is not bumped between transactions.
-    pub(super) fn judge_end(
+    pub(super) fn validate_end(
         &self,
         producer: ProducerEpoch,
         commits: bool,
@@ -313,7 +313,7 @@ impl TransactionValue {
 
     /// Validates EndTxn from a client whose epoch is bumped after each transaction. The epoch distinguishes a
     /// retry from a request for the next transaction.
-    pub(super) fn judge_end_with_bump(
+    pub(super) fn validate_end_with_bump(
         &self,
         producer: ProducerEpoch,
         commits: bool,

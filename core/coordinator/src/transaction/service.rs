@@ -6,8 +6,8 @@ use std::sync::Arc;
 use chronik_net_codec::ErrorCode;
 use uuid::Uuid;
 
-use super::api::{TopicPartition, TransactionAnswer, TransactionConfig, TransactionRequest};
-use super::listing::TransactionFigures;
+use super::api::{TopicPartition, TransactionConfig, TransactionRequest, TransactionResponse};
+use super::listing::TransactionStats;
 use super::markers::Missing;
 use super::records::{decode_key, encode_key};
 use super::state::{BUMPS_FROM, State, TransactionValue};
@@ -41,7 +41,7 @@ pub(super) enum Due {
     /// Retry of a marker request.
     Marker(u64),
     /// Timeout of the requests queued for a transactional id.
-    Patience(Name),
+    WaitTimeout(Name),
     /// The next scan for expired ids.
     Expiry,
 }
@@ -65,7 +65,7 @@ pub(super) struct Transaction {
 struct Transition {
     id: Name,
     value: Option<TransactionValue>,
-    reply: Option<(CallId, TransactionAnswer)>,
+    reply: Option<(CallId, TransactionResponse)>,
 }
 
 /// The transaction coordinator of one partition of `__transaction_state`.
@@ -85,9 +85,9 @@ pub struct TransactionCoordinator {
     pub(super) topics: Arc<dyn Topics>,
     /// The open transactions, oldest first.
     pub(super) open: BTreeSet<(i64, Name)>,
-    pub(super) figures: TransactionFigures,
+    pub(super) figures: TransactionStats,
     unreadable_count: u64,
-    pub(super) actions: Vec<Action<TransactionAnswer>>,
+    pub(super) actions: Vec<Action<TransactionResponse>>,
 }
 
 impl TransactionCoordinator {
@@ -108,7 +108,7 @@ impl TransactionCoordinator {
             timers: Timers::default(),
             topics,
             open: BTreeSet::new(),
-            figures: TransactionFigures::default(),
+            figures: TransactionStats::default(),
             unreadable_count: 0,
             actions: Vec::new(),
         }
@@ -194,8 +194,8 @@ impl TransactionCoordinator {
             match due {
                 Due::Timeout(id) => self.time_out(&id),
                 Due::Completion(id) => self.complete_if_marked(&id),
-                Due::Marker(number) => self.ask_for_marker(number),
-                Due::Patience(id) => self.lose_patience(&id),
+                Due::Marker(number) => self.request_marker(number),
+                Due::WaitTimeout(id) => self.lose_patience(&id),
                 Due::Expiry => self.expire(),
             }
         }
@@ -208,7 +208,7 @@ impl TransactionCoordinator {
     }
 
     /// Returns the pending actions in order.
-    pub fn take_actions(&mut self) -> Vec<Action<TransactionAnswer>> {
+    pub fn take_actions(&mut self) -> Vec<Action<TransactionResponse>> {
         std::mem::take(&mut self.actions)
     }
 
@@ -218,12 +218,12 @@ impl TransactionCoordinator {
         known.map(|(id, value)| record(id, Some(value), value.updated_ms))
     }
 
-    pub(super) fn reply(&mut self, call: CallId, response: TransactionAnswer) {
+    pub(super) fn reply(&mut self, call: CallId, response: TransactionResponse) {
         self.actions.push(Action::Reply { call, response });
     }
 
     pub(super) fn refuse(&mut self, call: CallId, error: ErrorCode) {
-        self.reply(call, TransactionAnswer::Refused(error));
+        self.reply(call, TransactionResponse::Refused(error));
     }
 
     /// Whether there is capacity for another transactional id.
@@ -237,7 +237,7 @@ impl TransactionCoordinator {
         &mut self,
         id: &Name,
         value: Option<TransactionValue>,
-        reply: Option<(CallId, TransactionAnswer)>,
+        reply: Option<(CallId, TransactionResponse)>,
     ) {
         let token = AppendToken(self.next_token);
         self.next_token += 1;
@@ -318,7 +318,7 @@ impl TransactionCoordinator {
             return;
         }
         let waiting = std::mem::take(&mut known.waiting);
-        self.timers.cancel(&Due::Patience(id.clone()));
+        self.timers.cancel(&Due::WaitTimeout(id.clone()));
         waiting.into_iter().for_each(|(call, request)| self.serve(call, request));
     }
 
@@ -384,7 +384,7 @@ impl TransactionCoordinator {
         (self.now_ms, self.wall_ms) = (now_ms, wall_ms);
         let of_topic = self.markers.iter().filter(|(_, missing)| missing.partition.topic_id == topic_id);
         let gone: Vec<u64> = of_topic.map(|(number, _)| *number).collect();
-        gone.into_iter().for_each(|number| self.marker_is_there(number));
+        gone.into_iter().for_each(|number| self.marker_done(number));
     }
 }
 

@@ -35,7 +35,7 @@ use super::state::MetadataReplicas;
 pub const ASK_EVERY_MS: u64 = 200;
 
 /// Age after which a status reply is ignored, because the node's disk may have been replaced since.
-const HEARD_LATE_MS: u64 = 3_000;
+const STATUS_AGE_MAX_MS: u64 = 3_000;
 
 /// Maximum number of members learned from other nodes' replies. Larger than any cluster.
 const NAMED_MAX: usize = 64;
@@ -49,7 +49,7 @@ pub struct Hello {
     #[serde(with = "uuid_text")]
     pub directory: Uuid,
     /// Whether the node has metadata.
-    pub standing: Standing,
+    pub standing: BootstrapStatus,
 }
 
 /// A node and its data directory.
@@ -65,7 +65,7 @@ pub struct Founder {
 /// Whether a node has metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum Standing {
+pub enum BootstrapStatus {
     /// The node has no metadata and has never voted.
     Fresh {
         /// The sorted list of nodes to form a cluster with, including this node.
@@ -142,13 +142,13 @@ impl Bootstrap {
     #[must_use]
     pub fn hello(&self, now_ms: u64) -> Hello {
         let mut known = vec![Founder { node: self.node, directory: self.directory }];
-        for hello in self.heard_lately(now_ms).filter(|hello| self.peers.contains(&hello.node)) {
-            if let Standing::Fresh { .. } = hello.standing {
+        for hello in self.recent_statuses(now_ms).filter(|hello| self.peers.contains(&hello.node)) {
+            if let BootstrapStatus::Fresh { .. } = hello.standing {
                 known.push(Founder { node: hello.node, directory: hello.directory });
             }
         }
         known.sort_unstable();
-        let standing = Standing::Fresh { peers: self.peers.clone(), known };
+        let standing = BootstrapStatus::Fresh { peers: self.peers.clone(), known };
         Hello { node: self.node, directory: self.directory, standing }
     }
 
@@ -163,7 +163,7 @@ impl Bootstrap {
     pub fn heard(&mut self, from: NodeId, hello: Hello, now_ms: u64) {
         // Ignore a status whose node id is not the sender's.
         if hello.node == from && from != self.node {
-            if let Standing::Member { addresses, replicas, leader, .. } = &hello.standing {
+            if let BootstrapStatus::Member { addresses, replicas, leader, .. } = &hello.standing {
                 // Add the leader first, so that the size limit cannot exclude it. This node can register only
                 // through the leader, which its configuration file may not list.
                 let members = replicas.replicas.iter().map(|member| member.node);
@@ -178,8 +178,8 @@ impl Bootstrap {
         }
     }
 
-    fn heard_lately(&self, now_ms: u64) -> impl Iterator<Item = &Hello> {
-        let late = move |at_ms: u64| at_ms + HEARD_LATE_MS < now_ms;
+    fn recent_statuses(&self, now_ms: u64) -> impl Iterator<Item = &Hello> {
+        let late = move |at_ms: u64| at_ms + STATUS_AGE_MAX_MS < now_ms;
         self.heard.values().filter(move |(at_ms, _)| !late(*at_ms)).map(|(_, hello)| hello)
     }
 
@@ -191,7 +191,7 @@ impl Bootstrap {
     /// Returns the next step.
     #[must_use]
     pub fn decide(&self, now_ms: u64) -> Decision {
-        let heard: Vec<&Hello> = self.heard_lately(now_ms).collect();
+        let heard: Vec<&Hello> = self.recent_statuses(now_ms).collect();
         if let Some(other) = heard.iter().find(|hello| hello.directory == self.directory) {
             return Decision::Obstructed(format!(
                 "node {} has a copy of this node's data directory (meta.properties has the same \
@@ -207,10 +207,10 @@ impl Bootstrap {
         let members: Vec<(&Option<String>, &MetadataReplicas, Option<NodeId>, NodeId)> = heard
             .iter()
             .filter_map(|hello| match &hello.standing {
-                Standing::Member { cluster_id, replicas, leader, .. } => {
+                BootstrapStatus::Member { cluster_id, replicas, leader, .. } => {
                     Some((cluster_id, replicas, *leader, hello.node))
                 }
-                Standing::Fresh { .. } => None,
+                BootstrapStatus::Fresh { .. } => None,
             })
             .collect();
         let (first, ..) = members.iter().find(|(id, ..)| id.is_some()).or(members.first())?;
@@ -254,7 +254,7 @@ impl Bootstrap {
                     "the cluster is not formed yet, waiting for {nodes} {missing}"
                 ));
             };
-            let Standing::Fresh { peers, known } = &hello.standing else {
+            let BootstrapStatus::Fresh { peers, known } = &hello.standing else {
                 unreachable!("members are handled first")
             };
             if *peers != self.peers {

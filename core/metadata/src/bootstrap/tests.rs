@@ -29,7 +29,7 @@ fn founders(of: &[(i32, u128)]) -> Vec<MetadataReplica> {
 }
 
 fn member(node: i32, replicas: MetadataReplicas, leader: Option<i32>) -> Hello {
-    let standing = Standing::Member {
+    let standing = BootstrapStatus::Member {
         cluster_id: Some("c".to_owned()),
         replicas,
         leader: leader.map(NodeId),
@@ -96,8 +96,8 @@ fn different_peer_lists_form_no_cluster() {
 fn stale_statuses_and_unreachable_nodes_are_ignored() {
     let mut own = fresh(1, &[1, 2]);
     hears(&mut own, &knowing(2, &[1, 2]), 0);
-    assert!(matches!(own.decide(HEARD_LATE_MS), Decision::Form { .. }));
-    assert!(matches!(own.decide(HEARD_LATE_MS + 1), Decision::Wait(_)));
+    assert!(matches!(own.decide(STATUS_AGE_MAX_MS), Decision::Form { .. }));
+    assert!(matches!(own.decide(STATUS_AGE_MAX_MS + 1), Decision::Wait(_)));
     own.lost(NodeId(2));
     assert!(matches!(own.decide(0), Decision::Wait(_)));
     own.heard(NodeId(2), fresh(3, &[1, 2]).hello(0), 0);
@@ -134,7 +134,7 @@ fn an_existing_cluster_is_joined_regardless_of_the_peer_lists() {
     hears(&mut own, &member(1, formed.clone(), Some(1)), 0);
     assert_eq!(own.decide(0), Decision::Register { through: NodeId(1) });
     let mut other = member(3, formed, Some(3));
-    if let Standing::Member { cluster_id, .. } = &mut other.standing {
+    if let BootstrapStatus::Member { cluster_id, .. } = &mut other.standing {
         *cluster_id = Some("d".to_owned());
     }
     hears(&mut own, &other, 0);

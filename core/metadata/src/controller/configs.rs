@@ -18,7 +18,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, refused_yet};
+use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, unsupported_config_error};
 use crate::command::{Command, ConfigScope, GROUPS};
 use crate::groups::CONFIGURED_GROUPS_MAX;
 use crate::names::is_internal;
@@ -195,7 +195,9 @@ fn plan_resource(
     }
     for alteration in alterations {
         let value = altered_value(alteration, &scope, current, layers)?;
-        if let Some(message) = value.as_ref().and_then(|value| refused_yet(state, alteration.name, value)) {
+        if let Some(message) =
+            value.as_ref().and_then(|value| unsupported_config_error(state, alteration.name, value))
+        {
             return Err(RowError::new(ResponseError::InvalidConfig, message));
         }
         changes.insert(alteration.name.to_owned(), value);

@@ -97,7 +97,7 @@ impl Controller {
     ) -> Plan<UpdateFeaturesResponse> {
         let mut commands = Vec::new();
         for update in &request.feature_updates {
-            match self.judge_update(update, version) {
+            match self.validate_update(update, version) {
                 Ok(()) => commands.extend(self.change_public(&update.feature, update.max_version_level)),
                 Err(why) => {
                     let why = format!(
@@ -125,7 +125,7 @@ impl Controller {
         self.finish_request(commands, response, Vec::new(), context.request)
     }
 
-    fn judge_update(&self, update: &FeatureUpdateKey, version: i16) -> Result<(), String> {
+    fn validate_update(&self, update: &FeatureUpdateKey, version: i16) -> Result<(), String> {
         let upgrade_type = match version {
             0 if update.allow_downgrade => UPGRADE + 1,
             0 => UPGRADE,
@@ -176,7 +176,7 @@ impl Controller {
 }
 
 /// Returns additional commands that mark a feature as used if `commands` need that feature.
-pub(super) fn marks_of_use(controller: &Controller, commands: &[Command]) -> Vec<Command> {
+pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]) -> Vec<Command> {
     let level = |name| controller.speculative.feature_level(name);
     let makes_transactions =
         |command: &Command| matches!(command, Command::CreateTopic { name, .. } if name == TRANSACTION_STATE);

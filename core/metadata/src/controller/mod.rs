@@ -193,7 +193,7 @@ impl Controller {
     fn finish<R>(&mut self, mut commands: Vec<Command>, response: R, awaited: Vec<Uuid>) -> Plan<R> {
         // The cluster id must be the first command of the metadata log.
         let at = usize::from(matches!(commands.first(), Some(Command::MintClusterId { .. })));
-        commands.splice(at..at, features::marks_of_use(self, &commands));
+        commands.splice(at..at, features::feature_use_commands(self, &commands));
         for command in &commands {
             // A command that conflicts with the state that it was planned against would be acknowledged to
             // the client and then rejected on every node.
@@ -247,7 +247,7 @@ fn is_write_caching(config: &str) -> bool {
 }
 
 /// Returns the error message for a config that some node of the cluster does not support yet.
-fn refused_yet(state: &MetadataState, name: &str, value: &str) -> Option<String> {
+fn unsupported_config_error(state: &MetadataState, name: &str, value: &str) -> Option<String> {
     if is_write_caching(name) && state.feature_level(super::command::WRITE_CACHING) == 0 {
         return Some(format!("{name} can be set once every node of the cluster has been upgraded and is up"));
     }

@@ -11,7 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::placer::{Draft, Placer};
 use super::{Controller, Plan, PlanContext, REQUEST_PARTITIONS_MAX, RowError};
-use crate::command::{Command, PartitionPlacement};
+use crate::command::{Command, PartitionAssignment};
 use crate::state::Topic;
 
 impl Controller {
@@ -116,7 +116,7 @@ fn placements(
     topic: &Topic,
     added: usize,
     mut placer: Placer<'_>,
-) -> Result<Vec<PartitionPlacement>, RowError> {
+) -> Result<Vec<PartitionAssignment>, RowError> {
     let replication_factor = topic.partitions.first().map_or(1, |partition| partition.replicas.len());
     let Some(assignments) = &request.assignments else {
         return placer.automatic(added, replication_factor);

@@ -12,7 +12,7 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftGroupId};
 use kafka_protocol::error::ResponseError;
 
 use super::{Controller, RowError};
-use crate::command::{Command, PartitionPlacement, Replica};
+use crate::command::{Command, PartitionAssignment, Replica};
 use crate::placement::{Assigner, Candidate, Load, ring};
 use crate::snapshot::Snapshot;
 use crate::state::{MetadataState, Topic};
@@ -115,7 +115,7 @@ impl<'a> Placer<'a> {
         &mut self,
         count: usize,
         replication_factor: usize,
-    ) -> Result<Vec<PartitionPlacement>, RowError> {
+    ) -> Result<Vec<PartitionAssignment>, RowError> {
         let (away, live): (Vec<_>, Vec<_>) =
             self.draft.eligible().partition(|candidate| self.snapshot.fenced.contains(&candidate.node));
         let (live, away) = (ring(&live), ring(&away));
@@ -149,7 +149,7 @@ impl<'a> Placer<'a> {
         partition: i32,
         nodes: &[NodeId],
         expected: Option<usize>,
-    ) -> Result<PartitionPlacement, RowError> {
+    ) -> Result<PartitionAssignment, RowError> {
         let refuse = |message: String| Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
         if nodes.is_empty() {
             return refuse("The manual partition assignment includes an empty replica list.".to_owned());
@@ -183,7 +183,7 @@ impl<'a> Placer<'a> {
         Ok(self.number(nodes))
     }
 
-    fn number(&mut self, nodes: &[NodeId]) -> PartitionPlacement {
+    fn number(&mut self, nodes: &[NodeId]) -> PartitionAssignment {
         let group = self.assigner.group(nodes, self.next_group);
         let replica = |(node, peer): (&NodeId, u64)| Replica { node: *node, peer: PeerId(peer) };
         let replicas: Vec<Replica> = nodes.iter().zip(self.next_peer.0..).map(replica).collect();
@@ -192,6 +192,6 @@ impl<'a> Placer<'a> {
         self.assigner.add(group, &replicas);
         // In a manual assignment, the preferred leader may be a broker that is down.
         let first_up = nodes.iter().copied().find(|node| !self.snapshot.fenced.contains(node));
-        PartitionPlacement { group, replicas, first_leader: first_up.filter(|node| *node != nodes[0]) }
+        PartitionAssignment { group, replicas, first_leader: first_up.filter(|node| *node != nodes[0]) }
     }
 }

@@ -26,15 +26,15 @@ impl Controller {
         if self.is_retry(context) {
             return self.finish(Vec::new(), Ok(()), Vec::new());
         }
-        match self.allow_security().and_then(|()| self.judge_token(change)) {
+        match self.allow_security().and_then(|()| self.validate_token_change(change)) {
             Ok(command) => self.finish_request(vec![command], Ok(()), Vec::new(), context.request),
             Err(refusal) => self.finish(Vec::new(), Err(refusal), Vec::new()),
         }
     }
 
-    fn judge_token(&self, change: &TokenChange) -> Result<Command, RowError> {
+    fn validate_token_change(&self, change: &TokenChange) -> Result<Command, RowError> {
         let (fingerprint, user, now_ms, after_ms) = match change {
-            TokenChange::Issue { token } => return self.judge_new_token(token),
+            TokenChange::Issue { token } => return self.validate_new_token(token),
             TokenChange::End { fingerprint, user, now_ms, after_ms } => {
                 (fingerprint, user, *now_ms, *after_ms)
             }
@@ -55,7 +55,7 @@ impl Controller {
         Ok(Command::ChangeTokens { removed: Vec::new(), stored: Some(Box::new(token)) })
     }
 
-    fn judge_new_token(&self, new: &Token) -> Result<Command, RowError> {
+    fn validate_new_token(&self, new: &Token) -> Result<Command, RowError> {
         let all = self.speculative.security().tokens.values();
         let (ended, good): (Vec<_>, Vec<_>) =
             all.partition(|token| token.grant.expires_at_ms < new.grant.issued_at_ms);

@@ -17,9 +17,10 @@ use uuid::Uuid;
 use super::members::internal_replicas;
 use super::placer::{Draft, Placer};
 use super::{
-    Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX, RowError, refused_yet,
+    Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, REQUEST_PARTITIONS_MAX, RowError,
+    unsupported_config_error,
 };
-use crate::command::{Command, GROUPS, PartitionPlacement};
+use crate::command::{Command, GROUPS, PartitionAssignment};
 use crate::names::{
     CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE, check_topic_name, is_internal,
 };
@@ -28,7 +29,7 @@ use crate::state::Topic;
 /// A topic that passed every check.
 struct NewTopic {
     configs: ConfigMap,
-    partitions: Vec<PartitionPlacement>,
+    partitions: Vec<PartitionAssignment>,
 }
 
 impl Controller {
@@ -190,7 +191,9 @@ fn plan_topic(
         return plan_internal(topic, draft, context);
     }
     let configs = requested_configs(topic, config_bytes_left)?;
-    if let Some(message) = configs.iter().find_map(|(name, value)| refused_yet(state, name, value)) {
+    if let Some(message) =
+        configs.iter().find_map(|(name, value)| unsupported_config_error(state, name, value))
+    {
         return Err(RowError::new(ResponseError::InvalidConfig, message));
     }
     let partitions = requested_partitions(topic, draft, context)?;
@@ -266,7 +269,7 @@ fn requested_partitions(
     topic: &CreatableTopic,
     draft: &Draft,
     context: &PlanContext<'_>,
-) -> Result<Vec<PartitionPlacement>, RowError> {
+) -> Result<Vec<PartitionAssignment>, RowError> {
     let mut placer = Placer::new(draft, context.snapshot, None);
     let invalid = |message: &str| Err(RowError::new(ResponseError::InvalidRequest, message));
     if !topic.assignments.is_empty() {
@@ -303,7 +306,7 @@ fn requested_partitions(
 fn assigned_partitions(
     topic: &CreatableTopic,
     placer: &mut Placer<'_>,
-) -> Result<Vec<PartitionPlacement>, RowError> {
+) -> Result<Vec<PartitionAssignment>, RowError> {
     let mut sorted: Vec<_> = topic.assignments.iter().collect();
     sorted.sort_by_key(|assignment| assignment.partition_index);
     if let Some(pair) = sorted.windows(2).find(|pair| pair[0].partition_index == pair[1].partition_index) {
@@ -311,7 +314,7 @@ fn assigned_partitions(
             format!("Found multiple manual partition assignments for partition {}", pair[0].partition_index);
         return Err(RowError::new(ResponseError::InvalidReplicaAssignment, message));
     }
-    let mut partitions: Vec<PartitionPlacement> = Vec::with_capacity(sorted.len());
+    let mut partitions: Vec<PartitionAssignment> = Vec::with_capacity(sorted.len());
     for (number, assignment) in (0i32..).zip(sorted) {
         let nodes: Vec<NodeId> = assignment.broker_ids.iter().map(|id| NodeId(id.0)).collect();
         let expected = partitions.first().map(|first| first.replicas.len());

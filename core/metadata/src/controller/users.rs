@@ -40,7 +40,7 @@ impl Controller {
         }
         let (mut commands, mut results) = (Vec::new(), Vec::with_capacity(by_user.len()));
         for (user, changes) in by_user {
-            let outcome = if is_retry { Ok(()) } else { self.judge_passwords(&changes, commands.len()) };
+            let outcome = if is_retry { Ok(()) } else { self.validate_passwords(&changes, commands.len()) };
             if outcome.is_ok() && !is_retry {
                 let command = |change: &&PasswordChange| Command::SetCredential {
                     key: change.key.clone(),
@@ -53,7 +53,7 @@ impl Controller {
         self.finish_request(commands, results, Vec::new(), context.request)
     }
 
-    fn judge_passwords(&self, changes: &[&PasswordChange], more: usize) -> Result<(), RowError> {
+    fn validate_passwords(&self, changes: &[&PasswordChange], more: usize) -> Result<(), RowError> {
         self.allow_security()?;
         let known = &self.speculative.security().credentials;
         let mut seen = BTreeSet::new();

@@ -9,7 +9,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicsRequest;
 use kafka_protocol::protocol::StrBytes;
 
 use super::*;
-use crate::bootstrap::Standing;
+use crate::bootstrap::BootstrapStatus;
 
 fn name(name: &'static str) -> TopicName {
     TopicName(StrBytes::from_static_str(name))
@@ -69,7 +69,7 @@ fn replies_round_trip() {
         let read = decode_answer(&encode_answer(&answer)).expect("the reply decodes");
         assert_eq!(format!("{read:?}"), format!("{answer:?}"));
     }
-    let standing = Standing::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
+    let standing = BootstrapStatus::Fresh { peers: vec![NodeId(1)], known: Vec::new() };
     let hello = Hello { node: NodeId(1), directory: Uuid::from_u128(1), standing };
     for answer in [Answer::Hello(hello), Answer::NotController { leader: Some(NodeId(-1)) }] {
         let read = decode_answer(&encode_answer(&answer)).expect("the reply decodes");

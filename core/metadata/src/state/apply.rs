@@ -10,7 +10,7 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftIndex, Term};
 use uuid::Uuid;
 
 use super::{Change, Conflict, MetadataState, Partition, REQUESTS_KEPT_MAX, Topic, conflict};
-use crate::command::{ConfigScope, PartitionPlacement, Replica, RequestId};
+use crate::command::{ConfigScope, PartitionAssignment, Replica, RequestId};
 use crate::names::collision_key;
 
 impl MetadataState {
@@ -28,7 +28,7 @@ impl MetadataState {
         id: Uuid,
         name: &str,
         configs: &ConfigMap,
-        placements: &[PartitionPlacement],
+        placements: &[PartitionAssignment],
     ) -> Result<Change, Conflict> {
         if self.topics.contains_key(name) || self.names.contains_key(&id) {
             return conflict(format!("topic {name} ({id}) exists"));
@@ -66,7 +66,7 @@ impl MetadataState {
         &mut self,
         id: &Uuid,
         first: i32,
-        placements: &[PartitionPlacement],
+        placements: &[PartitionAssignment],
     ) -> Result<Change, Conflict> {
         let count = self.topic_by_id(id).map(|topic| topic.partitions.len());
         if count.is_none() || count != usize::try_from(first).ok() {
@@ -170,7 +170,7 @@ impl MetadataState {
     }
 
     /// Checks that the replica assignments use only unused ids, and marks those ids as used.
-    fn new_partitions(&mut self, placements: &[PartitionPlacement]) -> Result<Vec<Partition>, Conflict> {
+    fn new_partitions(&mut self, placements: &[PartitionAssignment]) -> Result<Vec<Partition>, Conflict> {
         let (mut last_group, mut last_peer) = (self.last_group, self.last_peer);
         let mut partitions = Vec::with_capacity(placements.len());
         for placement in placements {

@@ -4,13 +4,13 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::{MetadataReplica, PartitionPlacement};
+use crate::command::{MetadataReplica, PartitionAssignment};
 use crate::{command, image};
 
-fn placement(group: u64, replicas: &[(i32, u64)]) -> PartitionPlacement {
+fn placement(group: u64, replicas: &[(i32, u64)]) -> PartitionAssignment {
     let replica = |(node, peer): &(i32, u64)| Replica { node: NodeId(*node), peer: PeerId(*peer) };
     let replicas = replicas.iter().map(replica).collect();
-    PartitionPlacement { group: RaftGroupId(group), replicas, first_leader: None }
+    PartitionAssignment { group: RaftGroupId(group), replicas, first_leader: None }
 }
 
 fn create(id: u128, name: &str, group: u64, peer: u64) -> Command {

@@ -86,7 +86,7 @@ impl ClientRequests {
         waiter: Waiter,
         applied: bool,
     ) {
-        let wanted = context.in_sync_wanted(group);
+        let wanted = context.required_in_sync(group);
         let quorum = context.voter_count(group) / 2 + 1;
         if !applied || wanted <= quorum || self.holder_count(context, group, waiter.index) >= wanted {
             return self.produce_decided(context, group, waiter.who, applied);
@@ -108,7 +108,7 @@ impl ClientRequests {
     pub(crate) fn settle_lagging(&mut self, context: &mut ShardContext) {
         for group in std::mem::take(&mut context.changed.progressed) {
             let Some(partition) = context.partitions.get(&group) else { continue };
-            let wanted = context.in_sync_wanted(group);
+            let wanted = context.required_in_sync(group);
             let enough = partition.in_sync.count() >= wanted;
             while let Some(first) =
                 context.partitions.get(&group).and_then(|p| p.lagging_waiters.front()).copied()

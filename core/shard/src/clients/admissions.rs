@@ -56,11 +56,11 @@ struct Asked {
 
 /// The pending verification requests, by partition and producer.
 #[derive(Debug, Default)]
-pub(super) struct Admissions {
+pub(super) struct Verifications {
     asked: BTreeMap<(RaftGroupId, i64), Asked>,
 }
 
-impl Admissions {
+impl Verifications {
     pub(super) fn is_empty(&self) -> bool {
         self.asked.is_empty()
     }
@@ -72,12 +72,12 @@ pub(crate) type AdmittedOffsets = (Call, RaftGroupId, Box<GroupRequest>);
 impl ClientRequests {
     /// Returns whether earlier batches of the producer are waiting for verification, in which case a new
     /// batch must wait too.
-    pub(super) fn must_wait_for_admission(&self, group: RaftGroupId, producer_id: i64) -> bool {
+    pub(super) fn must_wait_for_verification(&self, group: RaftGroupId, producer_id: i64) -> bool {
         self.admissions.asked.contains_key(&(group, producer_id))
     }
 
     /// Makes a batch wait for its transaction to be verified.
-    pub(super) fn await_admission(
+    pub(super) fn await_verification(
         &mut self,
         context: &mut ShardContext,
         producer: ProducerEpoch,
@@ -101,7 +101,7 @@ impl ClientRequests {
         let producer = ProducerEpoch { id: commit.producer_id.0, epoch: commit.producer_epoch };
         let Ok((partition, _)) = context.led(group) else { return Some(request) };
         let is_admitted = partition.producers.is_admitted(producer.id, producer.epoch);
-        if is_admitted && !self.must_wait_for_admission(group, producer.id) {
+        if is_admitted && !self.must_wait_for_verification(group, producer.id) {
             return Some(request);
         }
         let adds = request.version >= OFFSETS_ADDED_FROM;
@@ -147,7 +147,7 @@ impl ClientRequests {
     }
 
     /// Handles the coordinator's response. Returns the offset commits that may proceed now.
-    pub(crate) fn admission_answered(
+    pub(crate) fn verification_answered(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
@@ -186,7 +186,12 @@ impl ClientRequests {
     }
 
     /// Handles a verification that has timed out.
-    pub(crate) fn admission_due(&mut self, context: &mut ShardContext, group: RaftGroupId, producer_id: i64) {
+    pub(crate) fn verification_timed_out(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        producer_id: i64,
+    ) {
         let Some(asked) = self.admissions.asked.remove(&(group, producer_id)) else { return };
         if let Some(partition) = context.partitions.get_mut(&group) {
             partition.producers.drop_admission(producer_id, asked.number);
@@ -199,13 +204,13 @@ impl ClientRequests {
     pub(crate) fn reject_unverified(&mut self, context: &mut ShardContext) {
         while let Some((&(group, producer_id), asked)) = self.admissions.asked.first_key_value() {
             context.timers.remove(&(asked.deadline_ms, Timer::Admission(group, producer_id)));
-            self.admission_due(context, group, producer_id);
+            self.verification_timed_out(context, group, producer_id);
         }
     }
 
     /// Rejects a partition's pending verifications because this replica lost leadership or the partition was
     /// deleted.
-    pub(crate) fn end_admissions(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn reject_verifications(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let of_group = self.admissions.asked.range((group, i64::MIN)..=(group, i64::MAX));
         let producers: Vec<i64> = of_group.map(|((_, producer_id), _)| *producer_id).collect();
         for producer_id in producers {

@@ -32,7 +32,7 @@ impl ClientRequests {
             (!partition.waiters.is_empty(), !partition.local_waiters.is_empty());
         let voter_count = context.voter_count(group);
         let own = context.wal.cached_to(group, term).unwrap_or_default();
-        let by_all = match waits_for_all && context.in_sync_wanted(group) <= voter_count {
+        let by_all = match waits_for_all && context.required_in_sync(group) <= voter_count {
             true => context.driver.held_by_all(group, own).unwrap_or_default(),
             false => RaftIndex(0),
         };

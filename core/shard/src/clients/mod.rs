@@ -29,9 +29,9 @@ use chronik_wal::types::RaftGroupId;
 pub use self::fetch::trim;
 pub(crate) use self::markers::MarkerAsker;
 pub use self::offsets::special;
-pub use self::opening::{OpenJob, Opened};
+pub use self::opening::{Opened, ValidateJob};
 
-use self::admissions::Admissions;
+use self::admissions::Verifications;
 use self::commit_waits::CommitWaits;
 use self::fetch::{PendingFetch, ReadsAhead};
 use self::markers::Markers;
@@ -39,7 +39,7 @@ use self::offsets::{PendingDelete, PendingOffsets};
 use self::opening::Opening;
 use self::produce::{PendingProduce, Stalled};
 use self::quorum_check::Contacts;
-use self::waiting_batches::{DoubtedBatches, HeldBatches};
+use self::waiting_batches::{HeldBatches, OutOfSequenceBatches};
 use super::context::ShardContext;
 use super::message::Call;
 use super::partition::Waiter;
@@ -54,8 +54,8 @@ pub(super) struct ClientRequests {
     no_room_since_ms: Option<u64>,
     opening: Opening,
     held: HeldBatches,
-    doubted: DoubtedBatches,
-    admissions: Admissions,
+    doubted: OutOfSequenceBatches,
+    admissions: Verifications,
     markers: Markers,
     /// Raft groups with produce requests that wait only for the local disk.
     local_waits: BTreeSet<RaftGroupId>,

@@ -46,7 +46,7 @@ impl Opening {
     }
 
     /// Returns the next job, or `None` while one is running.
-    fn next_job(&mut self) -> Option<OpenJob> {
+    fn next_job(&mut self) -> Option<ValidateJob> {
         if !self.away.is_empty() {
             return None;
         }
@@ -61,7 +61,7 @@ impl Opening {
             batches.push((records, limits));
             self.away.push(held);
         }
-        (!batches.is_empty()).then_some(OpenJob(batches))
+        (!batches.is_empty()).then_some(ValidateJob(batches))
     }
 
     /// Removes one batch of a finished job from its Raft group's count.
@@ -78,9 +78,9 @@ impl Opening {
 /// Batches for a helper thread to validate. A batch with `None` for its limits is not validated, and is
 /// included only to preserve order.
 #[derive(Debug)]
-pub struct OpenJob(Vec<(BytesMut, Option<ProduceLimits>)>);
+pub struct ValidateJob(Vec<(BytesMut, Option<ProduceLimits>)>);
 
-/// A batch returned by an [`OpenJob`].
+/// A batch returned by an [`ValidateJob`].
 #[derive(Debug)]
 pub struct Opened {
     records: BytesMut,
@@ -88,7 +88,7 @@ pub struct Opened {
     judged: Option<Result<(), BatchError>>,
 }
 
-impl OpenJob {
+impl ValidateJob {
     /// Validates the batches and corrects their headers. Can take a long time.
     #[must_use]
     pub fn run(self) -> Vec<Opened> {
@@ -107,7 +107,7 @@ impl OpenJob {
 impl ClientRequests {
     /// Queues the batch and returns `None` if the batch needs validation, or if an earlier batch of its Raft
     /// group is still queued. Otherwise returns the batch unchanged.
-    pub(crate) fn open_first(
+    pub(crate) fn queue_for_validation(
         &mut self,
         context: &mut ShardContext,
         held: WaitingBatch,
@@ -154,7 +154,7 @@ impl ClientRequests {
             }
             let (slice, place) = (held.slice, held.place);
             let outcome = match judged {
-                Some(Err(error)) => Some(self.refused_when_open(context, held.item.group, &error)),
+                Some(Err(error)) => Some(self.invalid_batch_outcome(context, held.item.group, &error)),
                 Some(Ok(())) => {
                     held.item.header = HeaderTrust::Checked;
                     self.hold_or_propose(context, held)
@@ -170,7 +170,7 @@ impl ClientRequests {
 
     /// Returns the outcome for an invalid batch. A replica that is not the leader reports the leader instead
     /// of the validation error.
-    fn refused_when_open(
+    fn invalid_batch_outcome(
         &self,
         context: &ShardContext,
         group: RaftGroupId,

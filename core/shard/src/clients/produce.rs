@@ -138,7 +138,7 @@ impl ClientRequests {
         acks: Acks,
         item: ProduceItem,
     ) -> Option<ProduceOutcome> {
-        let held = self.open_first(context, WaitingBatch { slice, place, acks, item })?;
+        let held = self.queue_for_validation(context, WaitingBatch { slice, place, acks, item })?;
         self.hold_or_propose(context, held)
     }
 
@@ -175,8 +175,9 @@ impl ClientRequests {
             return Some(ProduceOutcome::refused(code));
         }
         let producer = item.transaction.as_ref().and_then(|_| producer_of(&item.records));
-        if let Some(producer) = producer.filter(|known| self.must_wait_for_admission(item.group, known.id)) {
-            self.await_admission(context, producer, WaitingBatch { slice, place, acks, item });
+        if let Some(producer) = producer.filter(|known| self.must_wait_for_verification(item.group, known.id))
+        {
+            self.await_verification(context, producer, WaitingBatch { slice, place, acks, item });
             return None;
         }
         let begins_at_zero = item.transaction.as_ref().is_some_and(|transaction| transaction.adds);
@@ -197,7 +198,7 @@ impl ClientRequests {
                 let Some(producer) = producer else {
                     return Some(ProduceOutcome::refused(ErrorCode::TransactionalIdAuthorizationFailed));
                 };
-                self.await_admission(context, producer, WaitingBatch { slice, place, acks, item });
+                self.await_verification(context, producer, WaitingBatch { slice, place, acks, item });
                 return None;
             }
             Checked::Duplicate { base_offset, log_append_time_ms } => {
@@ -273,7 +274,7 @@ impl ClientRequests {
         let Some(partition) = context.partitions.get(&group) else {
             return Err(context.absence(group));
         };
-        if acks == Acks::All && partition.in_sync.count() < context.in_sync_wanted(group) {
+        if acks == Acks::All && partition.in_sync.count() < context.required_in_sync(group) {
             return Err(ErrorCode::NotEnoughReplicas);
         }
         Ok(())

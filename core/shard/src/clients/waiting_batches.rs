@@ -61,7 +61,7 @@ impl HeldBatches {
 
 /// Batches that are out of sequence, by Raft group.
 #[derive(Debug, Default)]
-pub(super) struct DoubtedBatches {
+pub(super) struct OutOfSequenceBatches {
     groups: BTreeMap<RaftGroupId, Doubted>,
 }
 
@@ -126,7 +126,7 @@ impl ClientRequests {
 
     /// Proposes or rejects a Raft group's out-of-sequence batches, after its quorum has responded or this
     /// replica has lost leadership.
-    pub(crate) fn settle_doubted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn retry_out_of_sequence(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(Doubted { asked, later }) = self.doubted.groups.remove(&group) else { return };
         for batch in asked {
             context.memory.held_bytes -= batch.bytes();

@@ -5,7 +5,7 @@
 //! procedure is complete, or nothing has changed.
 
 use bytes::Bytes;
-use chronik_core_metadata::bootstrap::{ASK_EVERY_MS, Bootstrap, Decision, Hello, Standing};
+use chronik_core_metadata::bootstrap::{ASK_EVERY_MS, Bootstrap, BootstrapStatus, Decision, Hello};
 use chronik_core_metadata::command::MetadataReplica;
 use chronik_core_metadata::forward::{Answer, Ask, decode_ask, encode_ask};
 use chronik_core_metadata::image;
@@ -67,11 +67,11 @@ impl ControllerHost {
         let now_ms = context.now.mono_ms;
         let Some(bootstrap) = &self.bootstrap else { return };
         let made = match bootstrap.decide(now_ms) {
-            Decision::Wait(why) => return self.complain(context, &why, false),
-            Decision::Obstructed(why) => return self.complain(context, &why, true),
+            Decision::Wait(why) => return self.report_join_error(context, &why, false),
+            Decision::Obstructed(why) => return self.report_join_error(context, &why, true),
             Decision::Register { through } => {
                 self.forwards.set_hint(Some(through));
-                self.complain(context, "this node is joining its cluster", false);
+                self.report_join_error(context, "this node is joining its cluster", false);
                 return self.register(context);
             }
             Decision::Form { peer, founders } => {
@@ -172,7 +172,7 @@ impl ControllerHost {
         let leads =
             matches!(context.driver.leadership(RaftGroupId::METADATA), Some(Leadership::Leader { .. }));
         let brokers = self.state.brokers().iter();
-        let standing = Standing::Member {
+        let standing = BootstrapStatus::Member {
             cluster_id: self.state.cluster_id().map(|id| id.to_string()),
             replicas: (**self.state.metadata_replicas()).clone(),
             leader: if leads { Some(context.node) } else { self.metadata_leader(context) },
@@ -198,13 +198,13 @@ impl ControllerHost {
 
     /// Reports why this node cannot join its cluster: immediately in `/health`, and rate-limited in the
     /// server log.
-    pub(crate) fn complain(&mut self, context: &mut ShardContext, why: &str, is_error: bool) {
+    pub(crate) fn report_join_error(&mut self, context: &mut ShardContext, why: &str, is_error: bool) {
         let now_ms = context.now.mono_ms;
         let is_new = self.obstacle.as_deref() != Some(why);
         if is_new {
             self.obstacle = Some(why.to_owned());
         }
-        if self.may_complain(now_ms) {
+        if self.may_log_join_error(now_ms) {
             match is_error {
                 true => tracing::error!("{why}"),
                 false => tracing::info!("{why}"),

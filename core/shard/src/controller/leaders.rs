@@ -159,7 +159,7 @@ impl ControllerHost {
     }
 
     /// Announces this step's leader changes to the other nodes.
-    pub(crate) fn tell_news(&mut self, context: &mut ShardContext) {
+    pub(crate) fn announce_changes(&mut self, context: &mut ShardContext) {
         if self.leaders.news.is_empty() {
             return;
         }

@@ -43,7 +43,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use chronik_security::quota::Buckets;
-use chronik_wal::types::{NodeId, RaftIndex, TurnNumber};
+use chronik_wal::types::{NodeId, RaftIndex, WalWriteNumber};
 use rand::RngCore;
 use rand::rngs::SmallRng;
 use uuid::Uuid;
@@ -56,7 +56,7 @@ pub(crate) use crate::controller::proposals::PlanAsker;
 use chronik_core_metadata::bootstrap::Bootstrap;
 use chronik_core_metadata::controller::Controller;
 use chronik_core_metadata::producer_ids::ProducerIds;
-use chronik_core_metadata::recency::{Recency, Survey};
+use chronik_core_metadata::recency::{Freshness, Survey};
 use chronik_core_metadata::security::PasswordChange;
 use chronik_core_metadata::snapshot::{Snapshot, SnapshotBuilder};
 use chronik_core_metadata::state::{Broker, Change, MetadataState};
@@ -75,7 +75,7 @@ const COMPLAIN_EVERY_MS: u64 = 5_000;
 /// A metadata snapshot that waits to be published. It is published once this node has durably stored a commit
 /// index that covers all its entries.
 struct Unpublished {
-    turn: TurnNumber,
+    turn: WalWriteNumber,
     snapshot: Arc<Snapshot>,
     changes: Arc<[Change]>,
     /// The last entry that the snapshot includes.
@@ -97,7 +97,7 @@ pub struct ControllerHost {
     /// The last entry in the most recently published snapshot.
     published: RaftIndex,
     /// The WAL write that holds the latest commit index of Raft group 0.
-    commit_turn: TurnNumber,
+    commit_turn: WalWriteNumber,
     /// Each client's remaining quota for creations and deletions. A new active controller starts with full
     /// buckets.
     mutations: Buckets,
@@ -122,7 +122,7 @@ pub struct ControllerHost {
     /// The latest freshness check with the members of the metadata quorum.
     survey: Option<Survey>,
     /// The result of the freshness checks, shared with all shards.
-    pub(super) recency: Arc<Recency>,
+    pub(super) recency: Arc<Freshness>,
     /// Present until this node has a replica of the metadata Raft group.
     pub(super) bootstrap: Option<Bootstrap>,
     /// The node that reported that this node was removed from the cluster. Never reset, because the report is
@@ -153,7 +153,7 @@ impl ControllerHost {
             changes: Vec::new(),
             unpublished: VecDeque::new(),
             published: applied,
-            commit_turn: TurnNumber::default(),
+            commit_turn: WalWriteNumber::default(),
             mutations: Buckets::default(),
             plans: BTreeMap::new(),
             unproposed: VecDeque::new(),
@@ -203,8 +203,8 @@ impl ControllerHost {
 
     /// Returns the WAL write that must be durable before all applied changes are published. Returns `None` if
     /// the latest changes are not in a snapshot yet.
-    fn published_with(&self) -> Option<TurnNumber> {
-        let newest = self.unpublished.back().map_or(TurnNumber::default(), |newest| newest.turn);
+    fn published_with(&self) -> Option<WalWriteNumber> {
+        let newest = self.unpublished.back().map_or(WalWriteNumber::default(), |newest| newest.turn);
         self.changes.is_empty().then_some(newest)
     }
 
@@ -232,7 +232,7 @@ impl ControllerHost {
 
     /// Rate-limits log messages about why this node cannot join its cluster. If this returns true, the caller
     /// must log.
-    pub(super) fn may_complain(&mut self, now_ms: u64) -> bool {
+    pub(super) fn may_log_join_error(&mut self, now_ms: u64) -> bool {
         let rested = self.complained_at_ms.is_none_or(|at_ms| at_ms + COMPLAIN_EVERY_MS <= now_ms);
         if rested {
             self.complained_at_ms = Some(now_ms);

@@ -39,7 +39,7 @@ impl ControllerHost {
         }
         // ORDER: check metadata freshness before changing the membership. A single node may assume that its
         // metadata is complete only while it is the only member (`recency.rs`).
-        let may_lag = self.stay_recent(context);
+        let may_lag = self.check_freshness(context);
         self.bootstrap(context);
         self.register(context);
         self.proceed_all(context);
@@ -64,7 +64,7 @@ impl ControllerHost {
         }
         let plan = controller.plan_growth(self.builder.current()).map(|()| ControllerReply::Done);
         if !plan.commands.is_empty() {
-            self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
+            self.submit_plan(context, PlanAsker::Controller, plan, u32::MAX);
         }
     }
 
@@ -86,7 +86,7 @@ impl ControllerHost {
             plan = controller.plan_features(oldest, is_compacting(&policy));
         }
         if !plan.commands.is_empty() {
-            self.carry_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
+            self.submit_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
         }
     }
 
@@ -122,7 +122,7 @@ impl ControllerHost {
                 let placed = self.state.metadata_replicas();
                 let plan =
                     controller.plan_completed_metadata_placement(placed).map(|()| ControllerReply::Done);
-                self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
+                self.submit_plan(context, PlanAsker::Controller, plan, u32::MAX);
             }
             Step::Change(change) => {
                 // A joining node starts with only the member list, which differs from the founding nodes'

@@ -13,7 +13,7 @@ use chronik_raft::leadership::Leadership;
 use chronik_wal::batch;
 use chronik_wal::entry::EntryKind;
 use chronik_wal::records::BatchBuilder;
-use chronik_wal::types::{NodeId, RaftGroupId, TurnNumber};
+use chronik_wal::types::{NodeId, RaftGroupId, WalWriteNumber};
 use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
@@ -70,7 +70,7 @@ pub(super) struct PendingPlan {
     is_unsure: bool,
     /// The WAL write that must be durable before the snapshot with this plan's changes is published. `None`
     /// until there is such a snapshot.
-    pub(super) published_with: Option<TurnNumber>,
+    pub(super) published_with: Option<WalWriteNumber>,
     deadline_ms: u64,
 }
 
@@ -88,7 +88,7 @@ impl PendingPlan {
 
 impl ControllerHost {
     /// Proposes a plan's commands, or answers at once when there are none.
-    pub(super) fn carry_plan(
+    pub(super) fn submit_plan(
         &mut self,
         context: &mut ShardContext,
         asker: PlanAsker,
@@ -234,7 +234,7 @@ impl ControllerHost {
 
     /// Called when the metadata quorum has confirmed this node's leadership, which validates the replies
     /// computed without quorum contact.
-    pub(crate) fn plans_are_sure(&mut self, context: &mut ShardContext) {
+    pub(crate) fn leadership_confirmed(&mut self, context: &mut ShardContext) {
         let mut sure = Vec::new();
         for (number, plan) in self.plans.iter_mut().filter(|(_, plan)| plan.is_unsure) {
             plan.is_unsure = false;

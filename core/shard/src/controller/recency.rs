@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use chronik_core_metadata::forward::{Answer, Ask, encode_ask};
-use chronik_core_metadata::recency::{Recency, Survey};
+use chronik_core_metadata::recency::{Freshness, Survey};
 use chronik_net_codec::peer_protocol::SECURITY_FROM;
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex};
 
@@ -19,13 +19,13 @@ use crate::message::{PeerMessage, PeerOut};
 impl ControllerHost {
     /// Sets the shared freshness state, which records how long clients may be authorized with this node's
     /// metadata.
-    pub fn keep(&mut self, recency: Arc<Recency>) {
+    pub fn keep(&mut self, recency: Arc<Freshness>) {
         self.recency = recency;
     }
 
     /// Queries the quorum when due, and confirms freshness if possible. Returns true if it must be called
     /// again soon, even on a single node.
-    pub(super) fn stay_recent(&mut self, context: &mut ShardContext) -> bool {
+    pub(super) fn check_freshness(&mut self, context: &mut ShardContext) -> bool {
         let recency = Arc::clone(&self.recency);
         if !recency.is_needed() {
             return false;
@@ -39,14 +39,14 @@ impl ControllerHost {
         if is_alone {
             let knows_all = self.leads() && self.readable() == self.applied && context.out.publish.is_none();
             if knows_all {
-                recency.confirm_for_good();
+                recency.mark_always_fresh();
             }
             return !knows_all;
         }
-        if recency.is_for_good() {
+        if recency.is_always_fresh() {
             recency.confirm(context.now.mono_ms);
         }
-        self.judge_survey(context);
+        self.confirm_freshness(context);
         self.ask_for_log_ends(context, own);
         true
     }
@@ -64,7 +64,7 @@ impl ControllerHost {
         let members = self.state.metadata_replicas().replicas.iter().map(|member| member.node);
         for node in members.filter(|node| *node != context.node && context.nodes_up.contains(node)) {
             // A node that runs an older chronik does not support this request.
-            if !context.is_older_than(node, SECURITY_FROM) && survey.is_to_ask(node) {
+            if !context.is_older_than(node, SECURITY_FROM) && survey.mark_requested(node) {
                 let message = PeerMessage::Ask { id: survey.number(), body: encode_ask(&Ask::LogEnd) };
                 context.out.peer.push(PeerOut { node, message });
             }
@@ -73,7 +73,7 @@ impl ControllerHost {
 
     /// Confirms freshness if, in the latest survey, a quorum of the members had no entries beyond those
     /// published on this node.
-    fn judge_survey(&mut self, context: &ShardContext) {
+    fn confirm_freshness(&mut self, context: &ShardContext) {
         let group = RaftGroupId::METADATA;
         let (readable, Some(survey)) = (self.readable(), &self.survey) else { return };
         let configured = context.driver.state(group).map(|state| state.configuration_index);
@@ -101,7 +101,7 @@ impl ControllerHost {
     pub(super) fn log_end_told(&mut self, context: &ShardContext, number: u64, peer: PeerId, end: RaftIndex) {
         if let Some(survey) = &mut self.survey {
             survey.told(number, peer, end);
-            self.judge_survey(context);
+            self.confirm_freshness(context);
         }
     }
 

@@ -44,7 +44,7 @@ impl ControllerHost {
                 "node {node} was removed from the cluster{says}: stop it, or start it on an empty data directory to let \
                  it join again"
             );
-            return self.complain(context, &why, true);
+            return self.report_join_error(context, &why, true);
         }
         if self.is_registered(node) {
             self.obstacle = None;
@@ -59,7 +59,7 @@ impl ControllerHost {
             // This node was unregistered or replaced, so it must not register again automatically.
             if self.state.brokers().len() > 1 && knows_leader {
                 let why = format!("node {node} was removed from the cluster: stop it");
-                self.complain(context, &why, true);
+                self.report_join_error(context, &why, true);
             }
             return;
         }
@@ -76,7 +76,7 @@ impl ControllerHost {
     fn wait_for_leader(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let since_ms = *self.registration.leaderless_since_ms.get_or_insert(now_ms);
-        if now_ms < since_ms + LEADER_MS || !self.may_complain(now_ms) {
+        if now_ms < since_ms + LEADER_MS || !self.may_log_join_error(now_ms) {
             return;
         }
         let is_away = |node: &&NodeId| **node != context.node && !context.nodes_up.contains(*node);
@@ -110,7 +110,7 @@ impl ControllerHost {
         registration.next_at_ms = now_ms + registration.backoff_ms;
         if let ControllerReply::Refused(_, why) = reply {
             let why = format!("this node is not registered: {why}");
-            self.complain(context, &why, true);
+            self.report_join_error(context, &why, true);
         }
     }
 }

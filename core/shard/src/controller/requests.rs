@@ -37,7 +37,7 @@ impl ControllerHost {
         }
         if let ControllerRequest::DescribeQuorum(request) = request {
             let response = ControllerReply::DescribeQuorum(self.describe_quorum(context, request));
-            return self.carry_plan(
+            return self.submit_plan(
                 context,
                 asker,
                 Plan { commands: Vec::new(), response, awaited: Vec::new() },
@@ -54,7 +54,7 @@ impl ControllerHost {
             (plan.commands, plan.awaited) = (Vec::new(), Vec::new());
             plan.response.fail(ResponseError::PolicyViolation);
         }
-        self.carry_plan(context, asker, plan, timeout_ms);
+        self.submit_plan(context, asker, plan, timeout_ms);
     }
 
     fn plan(

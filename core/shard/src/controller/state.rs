@@ -85,7 +85,7 @@ impl ControllerHost {
         // In a single-node cluster, the list is empty until the node first registers. In a larger cluster,
         // the founding members are listed from the start.
         if !members.is_empty() {
-            context.members_placed(RaftGroupId::METADATA, members);
+            context.apply_assignment(RaftGroupId::METADATA, members);
         }
     }
 
@@ -129,7 +129,7 @@ impl ControllerHost {
             controller.plan_cluster_id(&self.first_users, &mut || random_uuid(&mut self.random));
         self.controller = Some(controller);
         let plan = Plan { commands, response: ControllerReply::Done, awaited };
-        self.carry_plan(context, PlanAsker::Controller, plan, u32::MAX);
+        self.submit_plan(context, PlanAsker::Controller, plan, u32::MAX);
         self.run_periodic_tasks(context, is_image_under_way);
     }
 

@@ -67,12 +67,12 @@ impl AllCoordinators {
         self.shares.remove(group);
     }
 
-    /// Calls [`Coordinators::end_those_done`] for every kind.
-    pub(crate) fn end_those_done(&mut self, context: &mut ShardContext) -> bool {
+    /// Calls [`Coordinators::deactivate_drained`] for every kind.
+    pub(crate) fn deactivate_drained(&mut self, context: &mut ShardContext) -> bool {
         // Use `|` instead of `||`, so that every kind is called.
-        self.groups.end_those_done(context)
-            | self.transactions.end_those_done(context)
-            | self.shares.end_those_done(context)
+        self.groups.deactivate_drained(context)
+            | self.transactions.deactivate_drained(context)
+            | self.shares.deactivate_drained(context)
     }
 
     pub(crate) fn timer_due(&mut self, context: &ShardContext, group: RaftGroupId) {

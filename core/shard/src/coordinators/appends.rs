@@ -52,8 +52,8 @@ pub(super) struct Append {
 }
 
 impl<C: Coordinator> Host<C> {
-    pub(super) fn has_given_up(&self) -> bool {
-        matches!(self.phase, Phase::Active) && self.coordinator.has_given_up()
+    pub(super) fn needs_reload(&self) -> bool {
+        matches!(self.phase, Phase::Active) && self.coordinator.needs_reload()
     }
 
     fn is_log_long(&self, at_least_bytes: u64) -> bool {
@@ -72,7 +72,7 @@ impl<C: Coordinator> Coordinators<C> {
             let Some(host) = self.hosts.get_mut(&group) else { return };
             // A rewrite of the live state is due, and it waits for the appends in flight. They complete
             // within a WAL write or two. Appending resumes after the rewrite.
-            if host.has_given_up() || (host.is_log_long(at_least_bytes) && host.in_flight > 0) {
+            if host.needs_reload() || (host.is_log_long(at_least_bytes) && host.in_flight > 0) {
                 return;
             }
             let Some(next) = host.waiting.front() else { return };

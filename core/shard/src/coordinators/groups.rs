@@ -51,7 +51,7 @@ impl Coordinator for GroupCoordinator {
         self.deactivate();
     }
 
-    fn has_given_up(&self) -> bool {
+    fn needs_reload(&self) -> bool {
         !self.is_active()
     }
 

@@ -37,7 +37,7 @@ pub(crate) use self::all::AllCoordinators;
 pub use self::topics::MetadataWait;
 
 use chronik_core_coordinator::records::{Record, RecordError};
-use chronik_core_coordinator::transaction::{MarkerOrder, ProducerEpoch};
+use chronik_core_coordinator::transaction::{ProducerEpoch, WriteMarkerRequest};
 use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId};
 use chronik_core_metadata::snapshot::Snapshot;
 
@@ -70,7 +70,7 @@ pub(super) trait Coordinator {
     fn deactivate(&mut self);
     /// Returns whether the coordinator deactivated itself after a failed append, so that its log must be
     /// reloaded.
-    fn has_given_up(&self) -> bool {
+    fn needs_reload(&self) -> bool {
         false
     }
     /// Handles a request. The response is delivered as an [`Action`], immediately or later.
@@ -321,7 +321,7 @@ impl<C: Coordinator> Coordinators<C> {
     /// During shutdown, deactivates each coordinator whose appends have all completed. Clients that wait for
     /// other members of their group get an error. Returns true if any coordinator was deactivated, in which
     /// case the caller must run the coordinators to send those errors.
-    pub(super) fn end_those_done(&mut self, context: &mut ShardContext) -> bool {
+    pub(super) fn deactivate_drained(&mut self, context: &mut ShardContext) -> bool {
         let is_done = |(group, host): &(&RaftGroupId, &Host<C>)| {
             let writes = host.in_flight > 0 || !host.waiting.is_empty() || self.busy.contains(group);
             !writes && !matches!(host.phase, Phase::Idle)
@@ -358,7 +358,7 @@ impl<C: Coordinator> Coordinators<C> {
 
     /// Runs one coordinator.
     fn run(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if self.hosts.get(&group).is_some_and(|host| host.has_given_up() && host.in_flight == 0) {
+        if self.hosts.get(&group).is_some_and(|host| host.needs_reload() && host.in_flight == 0) {
             self.end(context, group);
             if context.led(group).is_ok() {
                 self.begin(context, group);
@@ -440,8 +440,8 @@ impl<C: Coordinator> Coordinators<C> {
 
 /// Asks a partition's leader to write a marker. If there is no leader, the coordinator gets an error and
 /// retries soon.
-fn order_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &MarkerOrder) {
-    let MarkerOrder { token, partition, producer, marker, version } = order;
+fn order_marker(context: &mut ShardContext, coordinator: RaftGroupId, order: &WriteMarkerRequest) {
+    let WriteMarkerRequest { token, partition, producer, marker, version } = order;
     let view = match partition.topic_id.is_nil() {
         true => {
             context.snapshot.topic(&partition.topic).and_then(|topic| topic.partition(partition.partition))

@@ -39,7 +39,7 @@ impl Coordinator for ShareCoordinator {
         self.deactivate();
     }
 
-    fn has_given_up(&self) -> bool {
+    fn needs_reload(&self) -> bool {
         !self.is_active()
     }
 

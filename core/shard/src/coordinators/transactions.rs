@@ -5,8 +5,8 @@ use std::sync::Arc;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_coordinator::records::{Record, RecordError};
 use chronik_core_coordinator::transaction::{
-    ProducerEpoch, TransactionAnswer, TransactionConfig, TransactionFigures, TransactionQuestion,
-    TransactionRequest, TransactionView,
+    ProducerEpoch, TransactionConfig, TransactionOperation, TransactionRequest, TransactionResponse,
+    TransactionStats, TransactionView,
 };
 use chronik_core_coordinator::{Action, AppendError, AppendToken, CallId, TransactionCoordinator};
 use chronik_core_metadata::snapshot::Snapshot;
@@ -24,7 +24,7 @@ use crate::report::TransactionPage;
 
 impl Coordinator for TransactionCoordinator {
     type Request = TransactionRequest;
-    type Response = TransactionAnswer;
+    type Response = TransactionResponse;
 
     fn load(
         &mut self,
@@ -59,7 +59,7 @@ impl Coordinator for TransactionCoordinator {
         self.next_deadline_ms()
     }
 
-    fn take_actions(&mut self) -> Vec<Action<TransactionAnswer>> {
+    fn take_actions(&mut self) -> Vec<Action<TransactionResponse>> {
         self.take_actions()
     }
 
@@ -87,26 +87,26 @@ impl Coordinator for TransactionCoordinator {
         self.names_unknown_topics(request)
     }
 
-    fn refuse(_request: &TransactionRequest, error: ResponseError) -> TransactionAnswer {
-        TransactionAnswer::Refused(ErrorCode::from_wire(error.code()))
+    fn refuse(_request: &TransactionRequest, error: ResponseError) -> TransactionResponse {
+        TransactionResponse::Refused(ErrorCode::from_wire(error.code()))
     }
 
-    fn reply(response: TransactionAnswer) -> Reply {
+    fn reply(response: TransactionResponse) -> Reply {
         Reply::Transaction(Box::new(response))
     }
 
-    fn reply_of_all(responses: Vec<TransactionAnswer>) -> Reply {
+    fn reply_of_all(responses: Vec<TransactionResponse>) -> Reply {
         Reply::TransactionAll(responses)
     }
 
-    fn word(response: &TransactionAnswer) -> ErrorCode {
+    fn word(response: &TransactionResponse) -> ErrorCode {
         match response {
-            TransactionAnswer::Added => ErrorCode::None,
-            TransactionAnswer::Verified(parts) if parts.iter().all(|takes_part| *takes_part) => {
+            TransactionResponse::Added => ErrorCode::None,
+            TransactionResponse::Verified(parts) if parts.iter().all(|takes_part| *takes_part) => {
                 ErrorCode::None
             }
-            TransactionAnswer::Verified(_) => ErrorCode::TransactionAbortable,
-            TransactionAnswer::Refused(error) => *error,
+            TransactionResponse::Verified(_) => ErrorCode::TransactionAbortable,
+            TransactionResponse::Refused(error) => *error,
             _ => ErrorCode::UnknownServerError,
         }
     }
@@ -140,13 +140,13 @@ impl Coordinators<TransactionCoordinator> {
         // nodes mean the same topic. If they do not, one node's metadata is outdated, and the client retries.
         let known = context.snapshot.topic(&topic).and_then(|topic| topic.partition(partition));
         if known.is_none_or(|known| known.group != group) && !is_planted(Bug::VerifiedByName) {
-            self.tell(context, asker, TransactionAnswer::Refused(ErrorCode::CoordinatorNotAvailable));
+            self.tell(context, asker, TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable));
             return None;
         }
         let partitions = vec![(topic, partition)];
         let question = match adds {
-            true => TransactionQuestion::Add { producer, partitions, version: 2 },
-            false => TransactionQuestion::Verify { producer, partitions },
+            true => TransactionOperation::Add { producer, partitions, version: 2 },
+            false => TransactionOperation::Verify { producer, partitions },
         };
         self.request(context, asker, coordinator, TransactionRequest { id, question })
     }
@@ -171,9 +171,9 @@ impl Coordinators<TransactionCoordinator> {
     }
 
     /// Returns the statistics of all transactions that this shard coordinates.
-    pub(crate) fn figures(&self, wall_ms: i64) -> TransactionFigures {
+    pub(crate) fn figures(&self, wall_ms: i64) -> TransactionStats {
         let figures = self.hosts.values().map(|host| host.coordinator.figures(wall_ms));
-        figures.fold(TransactionFigures::default(), TransactionFigures::and)
+        figures.fold(TransactionStats::default(), TransactionStats::and)
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! Invariant: any code that evicts state early reports it here. `core/docs/limits.md` lists every [`Limit`].
 
-use chronik_text::seldom::Seldom;
+use chronik_text::rate_limit::LogRateLimit;
 
 use super::Counter;
 
@@ -95,7 +95,7 @@ limits! {
 
 /// How often each limit was reached.
 #[derive(Debug, Default)]
-pub struct LimitHits([(Counter, Seldom); Limit::ALL.len()]);
+pub struct LimitHits([(Counter, LogRateLimit); Limit::ALL.len()]);
 
 impl LimitHits {
     /// Counts `count` rejected requests or evicted entries, and logs a warning unless one was logged

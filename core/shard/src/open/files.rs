@@ -10,7 +10,7 @@ use chronik_wal::placing::{Placed, PlacedBehind};
 use chronik_wal::recovery::{EntryFrame, EntryReader, RecoveredGroup};
 use chronik_wal::types::RaftGroupId;
 
-use super::{OpenError, ShardSeed};
+use super::{OpenError, ShardParams};
 
 /// Bytes of entries gathered before they are written to files during recovery.
 const FLUSH_BYTES: usize = 4 << 20;
@@ -74,7 +74,7 @@ pub(super) fn remove_files(
 /// too large to keep in memory.
 pub(super) fn few_entries(
     disk: &dyn Disk,
-    seed: &ShardSeed,
+    seed: &ShardParams,
     group: RaftGroupId,
     found: &RecoveredGroup,
 ) -> Vec<EntryFrame> {
@@ -93,7 +93,7 @@ pub(super) fn few_entries(
 #[expect(clippy::too_many_arguments, reason = "one call site per kind of Raft group")]
 pub(super) fn open_group(
     disk: &dyn Disk,
-    seed: &ShardSeed,
+    seed: &ShardParams,
     store: &FileStore,
     identity: PartitionIdentity,
     limits: FileLimits,

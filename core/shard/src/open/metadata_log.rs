@@ -10,7 +10,7 @@ use chronik_wal::recovery::Recovered;
 use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::files::{OpenedGroup, is_sole_voter, open_group};
-use super::{OpenError, ShardSeed};
+use super::{OpenError, ShardParams};
 use crate::controller::apply_batch;
 use crate::partition::replay_files;
 use crate::topics::metadata_identity;
@@ -35,7 +35,7 @@ impl MetadataLog {
     ///
     /// # Errors
     /// If the log is corrupt. This is fatal because a node must not guess which topics it has.
-    pub fn open(disk: &dyn Disk, seed: &ShardSeed, recovered: &mut Recovered) -> Result<Self, OpenError> {
+    pub fn open(disk: &dyn Disk, seed: &ShardParams, recovered: &mut Recovered) -> Result<Self, OpenError> {
         if let Some(reason) = recovered.damage.reason(RaftGroupId::METADATA) {
             return Err(OpenError::Metadata(format!(
                 "it is corrupt ({reason}); restore the data directory from a backup, or run `chronik-server \

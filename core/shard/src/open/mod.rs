@@ -69,7 +69,7 @@ pub enum OpenError {
 
 /// The startup parameters of a shard, apart from its state on disk.
 #[derive(Clone)]
-pub struct ShardSeed {
+pub struct ShardParams {
     /// This node.
     pub node: NodeId,
     /// The shard.
@@ -94,7 +94,7 @@ pub struct ShardSeed {
     pub metrics: Arc<ShardMetrics>,
 }
 
-impl ShardSeed {
+impl ShardParams {
     fn store(&self) -> FileStore {
         FileStore { data_dir: self.data_dir.join(PARTITIONS), cache: self.files.clone() }
     }
@@ -109,7 +109,7 @@ impl ShardSeed {
 /// # Errors
 /// If the disk fails or the WAL belongs to another node. Corruption is reported in the returned value
 /// instead.
-pub fn recover_wal(disk: &dyn Disk, seed: &ShardSeed) -> Result<Recovered, OpenError> {
+pub fn recover_wal(disk: &dyn Disk, seed: &ShardParams) -> Result<Recovered, OpenError> {
     debug_assert_eq!(seed.identity().shard, seed.shard);
     Ok(recover_with_cache(disk, &seed.wal)?)
 }
@@ -154,7 +154,7 @@ impl Shard {
     /// If the disk fails or a Raft group's state is inconsistent.
     pub fn open(
         disk: &dyn Disk,
-        seed: &ShardSeed,
+        seed: &ShardParams,
         mut recovered: Recovered,
         snapshot: Arc<Snapshot>,
         metadata: Option<MetadataPart>,
@@ -177,7 +177,7 @@ impl Shard {
         Ok(shard)
     }
 
-    fn empty(seed: &ShardSeed, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
+    fn empty(seed: &ShardParams, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
         let timing = seed.limits.timing;
         let tick_ms = timing.heartbeat_interval_ms / 2;
         let driver = Driver::new(DriverConfig {
@@ -265,7 +265,7 @@ impl Shard {
     fn load_partitions(
         &mut self,
         disk: &dyn Disk,
-        seed: &ShardSeed,
+        seed: &ShardParams,
         recovered: &mut Recovered,
     ) -> Result<(), OpenError> {
         let snapshot = self.context.snapshot.clone();

@@ -76,7 +76,7 @@ impl Partition {
         let limits = self.limits(now.wall_ms);
         let judged = match header {
             HeaderTrust::Checked => batch::peek(&records),
-            HeaderTrust::Known | HeaderTrust::Claimed => batch::validate_closed(&records, &limits),
+            HeaderTrust::Known | HeaderTrust::Claimed => batch::validate_trusting_header(&records, &limits),
         };
         let info = match judged {
             Ok(info) => info,
@@ -99,7 +99,7 @@ impl Partition {
             Ok(Some(answer)) => return answer,
             Err(error) => return Checked::OutOfSequence { records, error },
         }
-        match self.in_topics_form(&mut records, &info, &limits) {
+        match self.convert_to_topic_format(&mut records, &info, &limits) {
             Ok(log_append_time_ms) => {
                 batch::assign(&mut records, next_offset, term.leader_epoch());
                 match batch::peek(&records) {
@@ -115,7 +115,7 @@ impl Partition {
 
     /// Converts the batch to the topic's compression codec and timestamp type. Returns the broker's
     /// timestamp, or −1.
-    fn in_topics_form(
+    fn convert_to_topic_format(
         &self,
         records: &mut BytesMut,
         info: &BatchInfo,

@@ -29,7 +29,7 @@ use chronik_wal::epochs::EpochTable;
 use chronik_wal::partition::PartitionLog;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
-use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 use uuid::Uuid;
 
 use self::early_acks::EarlyAcks;
@@ -136,7 +136,7 @@ pub struct Partition {
     /// The log start offset visible to clients.
     pub log_start: KafkaOffset,
     /// The newest log start that was put into the WAL, and the WAL write that makes it durable.
-    pub(crate) logged_start: (KafkaOffset, TurnNumber),
+    pub(crate) logged_start: (KafkaOffset, WalWriteNumber),
     /// The last entry applied.
     pub applied: RaftIndex,
     /// Idempotent producers.
@@ -202,7 +202,7 @@ impl Partition {
             config,
             high_watermark: KafkaOffset(0),
             log_start: KafkaOffset(0),
-            logged_start: (KafkaOffset(0), TurnNumber(0)),
+            logged_start: (KafkaOffset(0), WalWriteNumber(0)),
             applied: RaftIndex(0),
             producers: ProducerTable::new(limits),
             gaps: Gaps::default(),

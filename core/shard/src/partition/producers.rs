@@ -16,7 +16,7 @@ use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FilesError, PartitionLog, ProducerSnapshot};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::producer_state::{ProducerLimits, ProducerTable};
-use chronik_wal::types::{KafkaOffset, RaftIndex, TurnNumber};
+use chronik_wal::types::{KafkaOffset, RaftIndex, WalWriteNumber};
 
 use super::Partition;
 
@@ -138,7 +138,7 @@ impl Partition {
     /// ORDER: the current log start offset must be durable first. A snapshot omits the aborted transactions
     /// below the log start. If a restart combined it with an older log start, `read_committed` consumers
     /// would receive the records of those transactions.
-    pub(crate) fn may_snapshot_producers(&self, durable: TurnNumber) -> bool {
+    pub(crate) fn may_snapshot_producers(&self, durable: WalWriteNumber) -> bool {
         let (offset, turn) = self.logged_start;
         offset >= self.log_start && turn <= durable
     }

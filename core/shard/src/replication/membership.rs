@@ -61,7 +61,7 @@ pub(crate) struct Round {
     /// Number of learners that are catching up.
     filling: usize,
     /// Whether any Raft group's members changed in this round.
-    gets_on: bool,
+    made_progress: bool,
 }
 
 /// The state of the reassignments that this shard drives.
@@ -119,7 +119,7 @@ impl Replication {
         self.membership.is_timed = false;
         let groups = self.membership.groups.clone();
         let filling = groups.iter().map(|group| self.filling(context, *group)).sum();
-        Round { groups, filling, gets_on: false }
+        Round { groups, filling, made_progress: false }
     }
 
     /// Takes the next reassignment step for the remaining Raft groups of the round. Returns early with a
@@ -140,7 +140,7 @@ impl Replication {
             }
         }
         if !self.membership.groups.is_empty() {
-            self.time_membership(context, if round.gets_on { DRIVE_EVERY_MS } else { LOOK_EVERY_MS });
+            self.time_membership(context, if round.made_progress { DRIVE_EVERY_MS } else { LOOK_EVERY_MS });
         }
         None
     }
@@ -224,7 +224,7 @@ impl Replication {
                 Ok(_) => {
                     tracing::info!(group = group.0, ?change, "changing the replicas of a partition");
                     round.filling += usize::from(matches!(change, MemberChange::AddLearner(_)));
-                    round.gets_on = true;
+                    round.made_progress = true;
                 }
                 Err(ProposeError::NotLeader) => self.drive_membership(context, group),
                 Err(error) => {

@@ -40,7 +40,7 @@ impl Replication {
     /// The active controller's node is the first to apply the entry that creates a Raft group, so its vote
     /// requests may arrive before this node learns that the entry is committed. If those messages were
     /// dropped, the first election would have to wait for a timeout.
-    pub(crate) fn is_to_come(&self, context: &ShardContext, group: RaftGroupId) -> bool {
+    pub(crate) fn is_not_known_yet(&self, context: &ShardContext, group: RaftGroupId) -> bool {
         group > self.newest_group && !context.driver.contains(group)
     }
 
@@ -104,7 +104,7 @@ impl Replication {
             context.memory.early_bytes -= oldest.map_or(0, |(_, _, message)| message_bytes(&message));
         }
         let bytes = message_bytes(&message);
-        if bytes > context.room_to_follow(bytes).bytes {
+        if bytes > context.follower_capacity(bytes).bytes {
             message.entries.clear();
         }
         context.memory.early_bytes += message_bytes(&message);
@@ -187,7 +187,7 @@ impl Replication {
 /// Returns how much of an append may be accepted. Entries that are not batches, such as those that move the
 /// log start, are accepted even if disk space is low.
 fn room_for(context: &ShardContext, message: &Message) -> Room {
-    let room = context.room_to_follow(message_bytes(message));
+    let room = context.follower_capacity(message_bytes(message));
     if !context.space.is_low() {
         return room;
     }
@@ -235,7 +235,7 @@ fn is_replica_on(context: &mut ShardContext, group: RaftGroupId, peer: PeerId, n
 /// Returns the assigned replicas that have a newer replica on the same node. Peer ids only increase and a
 /// node has one data directory, so the older replica was lost with the node's previous directory or log
 /// (core/docs/safety.md, rule 8).
-pub(crate) fn gone_among(placed: &[Replica]) -> Vec<PeerId> {
+pub(crate) fn replaced_replicas(placed: &[Replica]) -> Vec<PeerId> {
     let is_newer = |other: &Replica, one: &Replica| other.node == one.node && other.peer > one.peer;
     let gone = placed.iter().filter(|one| placed.iter().any(|other| is_newer(other, one)));
     gone.map(|replica| replica.peer).collect()
@@ -255,7 +255,7 @@ mod tests {
         let on = |peer, node| Replica { node: NodeId(node), peer: PeerId(peer) };
         let placed = [on(1, 1), on(2, 2), on(4, 3), on(3, 3), on(9, 7)];
         assert_eq!(
-            gone_among(&placed),
+            replaced_replicas(&placed),
             [PeerId(3)],
             "only peer 3 has a newer replica on its own node; peer 9 is on another node"
         );

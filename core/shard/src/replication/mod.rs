@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use chronik_wal::types::RaftGroupId;
 
-pub(super) use self::messages::gone_among;
+pub(super) use self::messages::replaced_replicas;
 pub use self::throttle::Budgets;
 
 use self::balance::Balance;

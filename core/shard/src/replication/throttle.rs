@@ -101,7 +101,7 @@ pub struct Budgets {
 
 /// The leader's state for a throttled member.
 #[derive(Clone, Copy, Debug, Default)]
-struct Feeding {
+struct ThrottledMember {
     /// Bytes charged in advance for the next append.
     paid_bytes: u64,
     is_queued: bool,
@@ -112,7 +112,7 @@ struct Feeding {
 pub struct Throttle {
     budgets: Arc<Budgets>,
     /// The throttled members of the Raft groups that this shard leads.
-    members: BTreeMap<(RaftGroupId, PeerId), Feeding>,
+    members: BTreeMap<(RaftGroupId, PeerId), ThrottledMember>,
     /// The throttled members that wait for an append.
     queue: VecDeque<(RaftGroupId, PeerId)>,
     /// Raft groups whose leaders on other nodes are paused.
@@ -143,7 +143,7 @@ impl Replication {
             context.driver.set_paced(group, *peer, false);
         }
         for peer in throttled.iter().filter(|peer| !known.contains(peer)) {
-            self.throttle.members.insert((group, *peer), Feeding::default());
+            self.throttle.members.insert((group, *peer), ThrottledMember::default());
             context.driver.set_paced(group, *peer, true);
             self.throttled_heard(context, group, *peer);
         }
@@ -319,10 +319,10 @@ impl Replication {
     pub(crate) fn throttle_due(&mut self, context: &mut ShardContext) {
         self.throttle.timed_for_ms = None;
         self.feed_throttled(context);
-        self.let_leaders_go_on(context);
+        self.resume_paused_leaders(context);
     }
 
-    fn let_leaders_go_on(&mut self, context: &mut ShardContext) {
+    fn resume_paused_leaders(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         while !self.throttle.held.is_empty() {
             let is_throttled = context.config.follower_replication_throttled_rate.is_some();

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use chronik_core_coordinator::modern::StartAt;
-use chronik_core_coordinator::share::window::{Taking, Window};
+use chronik_core_coordinator::share::window::{Acquisition, Window};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{BatchInfo, batches};
 use chronik_wal::partition::{FileDone, FilesError};
@@ -101,7 +101,7 @@ impl SharedPartition {
     pub fn take(
         &mut self,
         context: &mut ShardContext,
-        taking: &mut Taking<'_>,
+        taking: &mut Acquisition<'_>,
         load: &mut Load<'_>,
         may_read: bool,
     ) {

@@ -8,7 +8,7 @@
 //! final.
 
 use chronik_core_coordinator::Name;
-use chronik_core_coordinator::share::window::{Holder, Taking, Window, not_acquired};
+use chronik_core_coordinator::share::window::{Acquisition, Holder, Window, not_acquired};
 use chronik_net_codec::modern::{Delivery, PartitionLeader};
 use chronik_net_codec::{ErrorCode, Fault};
 use chronik_wal::planted::{Bug, is_planted};
@@ -227,7 +227,7 @@ impl ShareLeaders {
             shared.catch_up(context);
             let (holder, until_ms) =
                 (&pending.holder, context.now.mono_ms + shared.settings(context).lock_ms);
-            let mut taking = Taking {
+            let mut taking = Acquisition {
                 holder,
                 until_ms,
                 left,

@@ -25,7 +25,7 @@ use chronik_wal::partition::{
     Replacement,
 };
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Term, TurnNumber};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, Term, WalWriteNumber};
 
 use super::Storage;
 use crate::context::ShardContext;
@@ -46,7 +46,7 @@ pub(super) struct Compactor {
     checkpoint: BTreeMap<RaftGroupId, KafkaOffset>,
     /// The WAL write of a checkpoint that is not durable yet, and the segment base offsets in that
     /// checkpoint.
-    next_checkpoint: Option<(TurnNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
+    next_checkpoint: Option<(WalWriteNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
     /// Partitions with a batch that cannot be compacted, and their bytes.
     uncompactable: BTreeMap<RaftGroupId, u64>,
     /// For partitions that this shard leads: each other replica's compacted offset, and the term in which it
@@ -81,12 +81,12 @@ enum State {
 
 impl Compactor {
     /// Records a checkpoint that is part of WAL write `turn`.
-    pub(super) fn checkpoint_written(&mut self, turn: TurnNumber, points: &[(RaftGroupId, FlushPoint)]) {
+    pub(super) fn checkpoint_written(&mut self, turn: WalWriteNumber, points: &[(RaftGroupId, FlushPoint)]) {
         let bases = points.iter().map(|(group, point)| (*group, point.segment_base)).collect();
         self.next_checkpoint = Some((turn, bases));
     }
 
-    pub(super) fn turn_durable(&mut self, turn: TurnNumber) {
+    pub(super) fn turn_durable(&mut self, turn: WalWriteNumber) {
         if let Some((_, bases)) = self.next_checkpoint.take_if(|(written, _)| *written <= turn) {
             self.checkpoint = bases;
         }
@@ -116,7 +116,7 @@ impl Storage {
         let mut lacks_checkpoint = false;
         for group in groups {
             let Some(partition) = context.partitions.get(&group) else { continue };
-            if self.deletions.is_in_the_way(group) || self.compactor.uncompactable.contains_key(&group) {
+            if self.deletions.blocks_writes(group) || self.compactor.uncompactable.contains_key(&group) {
                 continue;
             }
             let now = partition.files.compactable(&self.compaction_limits(context, partition));
@@ -203,7 +203,7 @@ impl Storage {
                 State::Steps
             }
             State::HasSegment(round, new)
-                if self.may_start(context, group) && !self.deletions.is_in_the_way(group) =>
+                if self.may_start(context, group) && !self.deletions.blocks_writes(group) =>
             {
                 let Some(partition) = context.partitions.get_mut(&group) else { return };
                 let (delay_ms, last_index) = (partition.config.file_delete_delay_ms, new.last_index());

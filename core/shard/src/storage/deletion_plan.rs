@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 
 use chronik_wal::entry::LogStart;
-use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
+use chronik_wal::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 /// The part of a partition's files to delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(super) enum Deletion {
 #[derive(Debug, Default)]
 pub(super) struct DeletionPlan {
     /// Deletions that wait for the WAL write that makes their log start durable.
-    by_turn: BTreeMap<TurnNumber, Vec<(RaftGroupId, Deletion)>>,
+    by_turn: BTreeMap<WalWriteNumber, Vec<(RaftGroupId, Deletion)>>,
     /// Deletions that may start now.
     ready: BTreeMap<RaftGroupId, Deletion>,
     /// Deletions in progress.
@@ -57,12 +57,12 @@ impl DeletionPlan {
     }
 
     /// Returns whether a pending deletion blocks writes to the Raft group's files.
-    pub(super) fn is_in_the_way(&self, group: RaftGroupId) -> bool {
+    pub(super) fn blocks_writes(&self, group: RaftGroupId) -> bool {
         self.is_held(group) || self.ready.contains_key(&group)
     }
 
     /// Schedules a deletion for when WAL write `turn` is durable.
-    pub(super) fn after(&mut self, turn: TurnNumber, group: RaftGroupId, drop: Deletion) {
+    pub(super) fn after(&mut self, turn: WalWriteNumber, group: RaftGroupId, drop: Deletion) {
         self.by_turn.entry(turn).or_default().push((group, drop));
     }
 
@@ -74,7 +74,7 @@ impl DeletionPlan {
     }
 
     /// Marks as ready the deletions that waited for WAL writes up to `turn`.
-    pub(super) fn durable(&mut self, turn: TurnNumber) {
+    pub(super) fn durable(&mut self, turn: WalWriteNumber) {
         while let Some(entry) = self.by_turn.first_entry()
             && *entry.key() <= turn
         {
@@ -165,10 +165,10 @@ mod tests {
     #[test]
     fn nothing_is_deleted_before_its_wal_write_is_durable() {
         let mut drops = DeletionPlan::default();
-        drops.after(TurnNumber(3), GROUP, below(5));
-        drops.durable(TurnNumber(2));
+        drops.after(WalWriteNumber(3), GROUP, below(5));
+        drops.durable(WalWriteNumber(2));
         assert_eq!(drops.take(GROUP), None);
-        drops.durable(TurnNumber(3));
+        drops.durable(WalWriteNumber(3));
         assert_eq!((drops.ready(), drops.take(GROUP)), (vec![GROUP], Some(below(5))));
     }
 
@@ -176,17 +176,17 @@ mod tests {
     fn files_are_held_until_the_newest_reset_is_done() {
         let mut drops = DeletionPlan::default();
         drops.hold(GROUP, RaftIndex(12));
-        drops.after(TurnNumber(1), GROUP, all(12));
-        drops.durable(TurnNumber(1));
+        drops.after(WalWriteNumber(1), GROUP, all(12));
+        drops.durable(WalWriteNumber(1));
         assert_eq!(begin(&mut drops), Some(all(12)));
         drops.hold(GROUP, RaftIndex(22));
         assert!(!drops.done(GROUP), "another reset is pending");
-        assert!(drops.is_held(GROUP) && drops.is_in_the_way(GROUP));
-        drops.after(TurnNumber(2), GROUP, all(22));
-        drops.durable(TurnNumber(2));
+        assert!(drops.is_held(GROUP) && drops.blocks_writes(GROUP));
+        drops.after(WalWriteNumber(2), GROUP, all(22));
+        drops.durable(WalWriteNumber(2));
         assert_eq!(begin(&mut drops), Some(all(22)));
         assert!(drops.done(GROUP));
-        assert!(!drops.is_held(GROUP) && !drops.is_in_the_way(GROUP));
+        assert!(!drops.is_held(GROUP) && !drops.blocks_writes(GROUP));
     }
 
     #[test]
@@ -226,11 +226,11 @@ mod tests {
     fn removed_partition_leaves_no_pending_deletion() {
         let mut drops = DeletionPlan::default();
         drops.hold(GROUP, RaftIndex(12));
-        drops.after(TurnNumber(1), GROUP, all(12));
-        drops.after(TurnNumber(1), RaftGroupId(8), all(1));
+        drops.after(WalWriteNumber(1), GROUP, all(12));
+        drops.after(WalWriteNumber(1), RaftGroupId(8), all(1));
         drops.forget(GROUP);
-        drops.durable(TurnNumber(1));
-        assert!(!drops.is_in_the_way(GROUP));
+        drops.durable(WalWriteNumber(1));
+        assert!(!drops.blocks_writes(GROUP));
         assert_eq!((drops.take(GROUP), drops.take(RaftGroupId(8))), (None, Some(all(1))));
     }
 }

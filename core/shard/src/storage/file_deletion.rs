@@ -8,7 +8,7 @@
 use chronik_raft::driver::{Compacted, Installed};
 use chronik_wal::entry::LogStart;
 use chronik_wal::partition::{FileDone, FileJob, FileLimits, FilesError, PartitionIdentity, PartitionLog};
-use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, TurnNumber};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, WalWriteNumber};
 use uuid::Uuid;
 
 use super::Storage;
@@ -71,14 +71,14 @@ impl Storage {
     }
 
     /// Handles a durable WAL write, whose log starts are now durable too.
-    pub(crate) fn turn_durable(&mut self, context: &mut ShardContext, turn: TurnNumber) {
+    pub(crate) fn turn_durable(&mut self, context: &mut ShardContext, turn: WalWriteNumber) {
         self.deletions.durable(turn);
         self.compactor.turn_durable(turn);
-        self.release_grounds(context, turn);
+        self.delete_kept_files(context, turn);
     }
 
     /// Returns whether all files of the Raft group are about to be deleted because its log is reset.
-    pub(crate) fn begins_anew(&self, group: RaftGroupId) -> bool {
+    pub(crate) fn is_being_reset(&self, group: RaftGroupId) -> bool {
         self.deletions.is_held(group)
     }
 
@@ -141,7 +141,7 @@ impl Storage {
     pub(super) fn segments_deleted(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         if self.deletions.done(group) {
             self.grounds.forget(group);
-            self.write_anew(context, group);
+            self.resume_after_reset(context, group);
         }
     }
 

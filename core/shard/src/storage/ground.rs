@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use chronik_wal::entry::{FlushPoint, LogEntry};
 use chronik_wal::partition::FileJob;
 use chronik_wal::placing::PlacedBehind;
-use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
+use chronik_wal::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 use super::Storage;
 use crate::context::ShardContext;
@@ -31,11 +31,11 @@ const SPARE_PART: u64 = 4;
 
 /// The direct-write state of the partitions that receive large batches.
 #[derive(Debug, Default)]
-pub(super) struct Grounds {
+pub(super) struct DirectWrites {
     wanted: BTreeMap<RaftGroupId, Wanted>,
     /// Removed replicas whose files may still receive direct writes. Each is kept until the given WAL write
     /// is durable.
-    in_use: BTreeMap<RaftGroupId, TurnNumber>,
+    in_use: BTreeMap<RaftGroupId, WalWriteNumber>,
     /// Bytes written directly since file syncs were last requested for a checkpoint.
     placed_bytes: u64,
     /// The file syncs that the next checkpoint waits for: each Raft group with the index to reach.
@@ -47,16 +47,16 @@ pub(super) struct Grounds {
 #[derive(Debug, Default)]
 struct Wanted {
     /// The first checkpoint that includes the active segment, and its WAL write.
-    checkpoint: Option<(TurnNumber, FlushPoint)>,
+    checkpoint: Option<(WalWriteNumber, FlushPoint)>,
     /// When write-behind last wrote a large batch of this partition (monotonic ms).
     large_at_ms: u64,
     /// Bytes of all large batches so far.
     large_bytes: u64,
 }
 
-impl Grounds {
+impl DirectWrites {
     /// Records a checkpoint that is part of WAL write `turn`.
-    pub(super) fn checkpoint_written(&mut self, turn: TurnNumber, points: &[(RaftGroupId, FlushPoint)]) {
+    pub(super) fn checkpoint_written(&mut self, turn: WalWriteNumber, points: &[(RaftGroupId, FlushPoint)]) {
         if self.wanted.is_empty() {
             return;
         }
@@ -91,7 +91,7 @@ impl Storage {
     /// Bounds the amount of directly written data that recovery must read. When that amount reaches the WAL
     /// size limit, syncs the files and writes a checkpoint. The WAL size limit alone is not enough, because
     /// one WAL segment can refer to gigabytes of directly written batches.
-    pub(crate) fn keep_starts_short(&mut self, context: &mut ShardContext) {
+    pub(crate) fn bound_recovery_time(&mut self, context: &mut ShardContext) {
         let is_synced = |(group, index): &(RaftGroupId, RaftIndex)| {
             context.partitions.get(group).is_none_or(|partition| partition.files.synced().index >= *index)
         };
@@ -157,7 +157,7 @@ impl Storage {
 
     /// Takes the next step towards a direct-write region, if the partition receives large batches. Call when
     /// a job on its files has finished.
-    pub(super) fn prepare_ground(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(super) fn prepare_direct_writes(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(wanted) = self.grounds.wanted.get(&group) else { return };
         let share = context.spare_space() / SPARE_PART / self.grounds.wanted.len() as u64;
         let ahead_bytes =
@@ -171,7 +171,7 @@ impl Storage {
         else {
             return;
         };
-        if partition.files.is_busy() || self.deletions.is_in_the_way(group) {
+        if partition.files.is_busy() || self.deletions.blocks_writes(group) {
             return;
         }
         let (written, synced) = (partition.files.written(), partition.files.synced());
@@ -199,7 +199,7 @@ impl Storage {
 
     /// Releases the preallocated space of partitions that no longer receive large batches, or of all
     /// partitions if the disk is low on space.
-    pub(super) fn give_back_grounds(&mut self, context: &mut ShardContext) {
+    pub(super) fn release_idle_regions(&mut self, context: &mut ShardContext) {
         let is_idle =
             |wanted: &Wanted| context.space.is_low() || wanted.large_at_ms + IDLE_MS <= context.now.mono_ms;
         let idle = self.grounds.wanted.iter().filter(|(_, wanted)| is_idle(wanted));
@@ -226,7 +226,7 @@ impl Storage {
                 self.grounds.wanted.remove(&group);
                 continue;
             };
-            if partition.files.is_busy() || self.deletions.is_in_the_way(group) {
+            if partition.files.is_busy() || self.deletions.blocks_writes(group) {
                 continue;
             }
             self.grounds.wanted.remove(&group);
@@ -246,7 +246,7 @@ impl Storage {
         &mut self,
         context: &ShardContext,
         group: RaftGroupId,
-        mark: TurnNumber,
+        mark: WalWriteNumber,
     ) {
         if self.grounds.wanted.remove(&group).is_some() && mark > context.wal.durable_turn() {
             self.grounds.in_use.insert(group, mark);
@@ -254,11 +254,11 @@ impl Storage {
     }
 
     /// Deletes the files of removed replicas that were kept until WAL write `turn` was durable.
-    pub(super) fn release_grounds(&mut self, context: &mut ShardContext, turn: TurnNumber) {
+    pub(super) fn delete_kept_files(&mut self, context: &mut ShardContext, turn: WalWriteNumber) {
         if self.grounds.in_use.is_empty() {
             return;
         }
-        let is_free = |(group, mark): (&RaftGroupId, &TurnNumber)| (*mark <= turn).then_some(*group);
+        let is_free = |(group, mark): (&RaftGroupId, &WalWriteNumber)| (*mark <= turn).then_some(*group);
         let free: Vec<RaftGroupId> = self.grounds.in_use.iter().filter_map(is_free).collect();
         self.grounds.in_use.retain(|_, mark| *mark > turn);
         free.into_iter().for_each(|group| self.delete_unused_files(context, group));

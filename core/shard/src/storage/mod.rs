@@ -29,7 +29,7 @@ pub(super) use self::producers::complete_snapshot;
 
 use self::compaction::Compactor;
 use self::deletion_plan::DeletionPlan;
-use self::ground::Grounds;
+use self::ground::DirectWrites;
 use self::wal_recycling::Recycling;
 use self::write_behind::WriteBehind;
 
@@ -40,7 +40,7 @@ pub(super) struct Storage {
     deletions: DeletionPlan,
     recycling: Recycling,
     compactor: Compactor,
-    grounds: Grounds,
+    grounds: DirectWrites,
     /// Files of removed replicas that a job is still using.
     in_use: BTreeMap<RaftGroupId, PartitionLog>,
     /// Removed replicas whose files still exist, with their topic id and partition index.
@@ -58,6 +58,6 @@ impl Storage {
 
     /// Whether files of the Raft group must be deleted before it is written again.
     pub(super) fn is_deletion_due(&self, group: RaftGroupId) -> bool {
-        self.deletions.is_in_the_way(group)
+        self.deletions.blocks_writes(group)
     }
 }

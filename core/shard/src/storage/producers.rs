@@ -51,7 +51,7 @@ impl Storage {
 
     /// Takes the next step towards moving a large producer state from the WAL to a snapshot file.
     pub(super) fn spill_producers(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        if !self.is_start_state_large(context, group) || self.deletions.is_in_the_way(group) {
+        if !self.is_start_state_large(context, group) || self.deletions.blocks_writes(group) {
             return;
         }
         let (Some(partition), Some(state)) = (context.partitions.get(&group), context.driver.state(group))

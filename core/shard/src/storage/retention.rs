@@ -31,7 +31,7 @@ impl Storage {
             }
         }
         count_producers(context);
-        self.give_back_grounds(context);
+        self.release_idle_regions(context);
         trim_pool(context);
         self.look_for_compaction(context);
         let every_ms = u64::try_from(context.config.log_retention_check_interval_ms).unwrap_or(u64::MAX);

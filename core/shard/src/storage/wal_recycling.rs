@@ -12,7 +12,7 @@
 use chronik_wal::entry::{FlushPoint, LogEntry, LogSink};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::shard_wal::GroupProgress;
-use chronik_wal::types::{RaftGroupId, RaftIndex, TurnNumber};
+use chronik_wal::types::{RaftGroupId, RaftIndex, WalWriteNumber};
 
 use super::Storage;
 use crate::context::ShardContext;
@@ -37,7 +37,7 @@ const REWRITE_BYTES_MAX: u64 = 1 << 30;
 #[derive(Debug, Default)]
 pub struct Recycling {
     /// The WAL write of the last checkpoint, until it has been used to release a segment.
-    checkpoint: Option<TurnNumber>,
+    checkpoint: Option<WalWriteNumber>,
     /// When the oldest segment's dependencies are checked next. With thousands of Raft groups the check is
     /// not cheap.
     ask_at_ms: u64,

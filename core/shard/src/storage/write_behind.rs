@@ -71,7 +71,7 @@ impl WriteBehind {
     }
 
     /// Returns the urgent partitions in round-robin order, starting after the one written last.
-    fn urgent_in_turn(&self) -> impl Iterator<Item = RaftGroupId> {
+    fn urgent_round_robin(&self) -> impl Iterator<Item = RaftGroupId> {
         let after = (Bound::Excluded(self.last), Bound::Unbounded);
         self.urgent.range(after).chain(self.urgent.range(..=self.last)).copied()
     }
@@ -130,7 +130,8 @@ impl Storage {
         to_sync.into_iter().for_each(|group| self.start_sync(context, group));
         let free = FILE_JOBS_MAX.saturating_sub(self.write_behind.in_flight);
         let ready = |group: &RaftGroupId| !context.partitions.get(group).is_some_and(|p| p.files.is_busy());
-        let urgent: Vec<RaftGroupId> = self.write_behind.urgent_in_turn().filter(ready).take(free).collect();
+        let urgent: Vec<RaftGroupId> =
+            self.write_behind.urgent_round_robin().filter(ready).take(free).collect();
         urgent.into_iter().for_each(|group| self.start_append(context, group));
     }
 
@@ -164,7 +165,7 @@ impl Storage {
         if !context.partitions.contains_key(&group) {
             return self.write_behind.forget(group);
         }
-        if !self.may_start(context, group) || self.deletions.is_in_the_way(group) {
+        if !self.may_start(context, group) || self.deletions.blocks_writes(group) {
             return;
         }
         self.write_behind.urgent.remove(&group);
@@ -263,9 +264,9 @@ impl Storage {
             }
             Ok(()) if synced => {
                 self.keep_producers(context, group);
-                return self.prepare_ground(context, group);
+                return self.prepare_direct_writes(context, group);
             }
-            Ok(()) if allocated => return self.prepare_ground(context, group),
+            Ok(()) if allocated => return self.prepare_direct_writes(context, group),
             // Without preallocation, large batches go through the WAL like all others.
             Err(FilesError::NoSpace { .. }) if allocated => return,
             Ok(()) => {}
@@ -288,7 +289,7 @@ impl Storage {
             self.write_behind.without_room.clear();
             self.written(context, group, before, written);
             self.delete_closed_segments(context, group);
-            self.prepare_ground(context, group);
+            self.prepare_direct_writes(context, group);
         }
     }
 
@@ -309,7 +310,7 @@ impl Storage {
     }
 
     /// Resumes writing from the tail after the files were reset.
-    pub(crate) fn write_anew(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn resume_after_reset(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
         else {
             return;

@@ -1,7 +1,7 @@
 //! Tests of how long the nodes of a cluster authorize clients with the metadata they have
 //! (core/docs/safety.md, rule 30).
 
-use chronik_core_metadata::recency::{RIGHTS_HOLD_MS, Recency, SURVEY_EVERY_MS};
+use chronik_core_metadata::recency::{Freshness, STALENESS_MAX_MS, SURVEY_EVERY_MS};
 use chronik_wal::types::RaftGroupId;
 
 use super::*;
@@ -16,7 +16,7 @@ fn judging() -> Cluster {
     cluster
 }
 
-fn recency(rig: &Rig) -> &Recency {
+fn recency(rig: &Rig) -> &Freshness {
     &rig.shard.controller.as_ref().expect("shard 0").recency
 }
 
@@ -36,7 +36,7 @@ fn hold_for(cluster: &mut Cluster, nodes: &[i32], ms: u64) {
 #[test]
 fn a_majority_serves_its_clients_whoever_is_away() {
     let mut cluster = judging();
-    hold_for(&mut cluster, &[1, 2, 3], 2 * RIGHTS_HOLD_MS);
+    hold_for(&mut cluster, &[1, 2, 3], 2 * STALENESS_MAX_MS);
     for round in 0..2 {
         let away = cluster.leader(RaftGroupId::METADATA);
         let others = cluster.others(away);
@@ -44,7 +44,7 @@ fn a_majority_serves_its_clients_whoever_is_away() {
             0 => cluster.pause(away),
             _ => cluster.kill(away, true),
         }
-        hold_for(&mut cluster, &others, 2 * RIGHTS_HOLD_MS);
+        hold_for(&mut cluster, &others, 2 * STALENESS_MAX_MS);
         match round {
             0 => cluster.resume(away),
             _ => cluster.restart(away),
@@ -60,7 +60,7 @@ fn isolated_node_trusts_its_metadata_for_a_limited_time() {
     let mut cluster = judging();
     for node in cluster.names() {
         cluster.isolate(node);
-        hold_for(&mut cluster, &[node], RIGHTS_HOLD_MS - SURVEY_EVERY_MS - 200);
+        hold_for(&mut cluster, &[node], STALENESS_MAX_MS - SURVEY_EVERY_MS - 200);
         cluster.advance(SURVEY_EVERY_MS + 200);
         assert!(!holds(&cluster, node));
         cluster.heal();
@@ -81,7 +81,7 @@ fn a_node_that_lacks_entries_is_not_recent() {
             && matches!(message, PeerMessage::Raft { group, .. } if *group == RaftGroupId::METADATA)
     }));
     cluster.topic(TOPIC, 1, &[]);
-    cluster.advance(RIGHTS_HOLD_MS + SOON_MS);
+    cluster.advance(STALENESS_MAX_MS + SOON_MS);
     assert!(!holds(&cluster, behind) && holds(&cluster, leader));
     cluster.lose = None;
     cluster.wait_until("the node has caught up", |cluster| holds(cluster, behind));
@@ -116,7 +116,7 @@ fn freshness_requests_are_few_and_wake_no_raft_group() {
 fn single_node_always_has_fresh_metadata() {
     let mut rig = Rig::with(Setup { judges: true, ..Setup::default() });
     rig.settle();
-    for now_ms in [rig.now.mono_ms, rig.now.mono_ms + 100 * RIGHTS_HOLD_MS] {
+    for now_ms in [rig.now.mono_ms, rig.now.mono_ms + 100 * STALENESS_MAX_MS] {
         assert!(recency(&rig).holds(now_ms));
     }
 }

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use chronik_core_config::layers::ConfigMap;
 use chronik_core_metadata::command::{Command, MetadataReplica, Replica};
 use chronik_core_metadata::image;
-use chronik_core_metadata::recency::Recency;
+use chronik_core_metadata::recency::Freshness;
 use chronik_core_metadata::snapshot::SnapshotBuilder;
 use chronik_core_metadata::state::{Broker, MetadataState, Topic};
 use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
@@ -30,7 +30,7 @@ use super::{creation, fetch_of, offsets_in, records_of, slice};
 use crate::controller::{ControllerHost, ControllerReply, ControllerRequest};
 use crate::message::*;
 use crate::metrics::ShardMetrics;
-use crate::open::{MetadataLog, MetadataPart, ShardSeed, recover_wal};
+use crate::open::{MetadataLog, MetadataPart, ShardParams, recover_wal};
 use crate::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
 
 /// Unix time at which the tests begin.
@@ -442,7 +442,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     wal.turn_bytes_max = 256 << 10;
     wal.wal_max_bytes = setup.wal_max_bytes;
     wal.segments_kept = setup.segments_kept;
-    let seed = ShardSeed {
+    let seed = ShardParams {
         node,
         shard: ShardId(0),
         shard_count: 1,
@@ -468,7 +468,7 @@ fn open(disk: &dyn Disk, setup: &Setup, now: Now, starts: u64) -> Shard {
     let image = image::encode(&log.state);
     let mut host =
         ControllerHost::new(log.state.clone(), log.applied, builder, own, SmallRng::seed_from_u64(starts));
-    host.keep(Arc::new(Recency::new(setup.judges)));
+    host.keep(Arc::new(Freshness::new(setup.judges)));
     let part = MetadataPart { log, host };
     let mut shard = Shard::open(disk, &seed, recovered, snapshot, Some(part)).expect("the shard starts");
     if setup.cluster.is_empty() || setup.fresh {

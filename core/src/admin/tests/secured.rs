@@ -21,7 +21,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::*;
 use crate::config::server::security::AuthorizationConfig;
-use crate::metadata::recency::Recency;
+use crate::metadata::recency::Freshness;
 use crate::metadata::security::UserKey;
 use crate::security::{Gate, NodeSecurity};
 
@@ -335,7 +335,7 @@ fn tls_handshake_times_out_at_the_deadline() {
         let mut channel = channel::Channel::new(listener.accept().unwrap().0, Duration::from_millis(100));
         let begun = Instant::now();
         let failure = channel.secure(config.clone()).unwrap_err();
-        assert!(matches!(failure, channel::Unsecured::Gone(_)), "{failure}");
+        assert!(matches!(failure, channel::TlsHandshakeError::Gone(_)), "{failure}");
         assert!(begun.elapsed() < Duration::from_secs(5));
     }
 }
@@ -410,14 +410,16 @@ fn no_response_contains_a_secret() {
 #[test]
 fn node_with_stale_acls_is_not_ready() {
     for enforce in [true, false] {
-        let (mut security, recency) =
-            (NodeSecurity::new(BTreeMap::new(), authorization(enforce), None), Arc::new(Recency::new(true)));
+        let (mut security, recency) = (
+            NodeSecurity::new(BTreeMap::new(), authorization(enforce), None),
+            Arc::new(Freshness::new(true)),
+        );
         security.recency = recency.clone();
         let world = World::protected(vec![healthy(0)], true, Protection::new(Arc::new(security), None, None));
         let (status, body) = world.get("/health/ready");
         assert_eq!((status == 503, body.contains("only super users")), (enforce, enforce), "{body}");
         assert_eq!(world.get("/health/live").0, 200);
-        recency.confirm_for_good();
+        recency.mark_always_fresh();
         assert_eq!(world.get("/health/ready").0, 200);
     }
 }

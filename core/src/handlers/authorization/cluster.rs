@@ -22,7 +22,7 @@ use chronik_net::codec::{Request, Response, WriteTxnMarkersRequest};
 use chronik_security::acl::Operation;
 use kafka_protocol::ResponseError;
 
-use super::{Judge, Judged, message, sentence};
+use super::{AuthorizationResult, Judge, message, sentence};
 use crate::handlers::users;
 use crate::handlers::users::{acls, client_quotas};
 
@@ -33,10 +33,10 @@ const ELECTION_ERROR_FROM: i16 = 1;
 
 impl Judge<'_> {
     /// Authorizes a request that needs `operation` on the cluster.
-    pub(super) fn on_cluster(&self, operation: Operation, request: Request) -> Judged {
+    pub(super) fn on_cluster(&self, operation: Operation, request: Request) -> AuthorizationResult {
         match self.access.may_on_cluster(operation) {
-            true => Judged::Allowed(request),
-            false => Judged::Refused(refused(&request, self.version)),
+            true => AuthorizationResult::Allowed(request),
+            false => AuthorizationResult::Refused(refused(&request, self.version)),
         }
     }
 }

@@ -12,7 +12,7 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_security::acl::Operation;
 use kafka_protocol::ResponseError;
 
-use super::{Judge, Judged, message, take_denied};
+use super::{AuthorizationResult, Judge, message, take_denied};
 use crate::handlers::cluster::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
 use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
 
@@ -30,7 +30,7 @@ impl Judge<'_> {
         }
     }
 
-    pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> Judged {
+    pub(super) fn describe_configs(&self, mut request: DescribeConfigsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.resources, |resource| {
             self.may_configure(Operation::DescribeConfigs, resource.resource_type, &resource.resource_name)
         });
@@ -43,13 +43,13 @@ impl Judge<'_> {
                 .with_error_message(message)
         });
         let refused = DescribeConfigsResponse::default().with_results(rows.collect());
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.resources.len(), Request::DescribeConfigs(request)),
             (denied.len(), Response::DescribeConfigs(refused)),
         )
     }
 
-    pub(super) fn alter_configs(&self, mut request: AlterConfigsRequest) -> Judged {
+    pub(super) fn alter_configs(&self, mut request: AlterConfigsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.resources, |resource| {
             self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
         });
@@ -62,13 +62,16 @@ impl Judge<'_> {
                 .with_error_message(message)
         });
         let refused = AlterConfigsResponse::default().with_responses(rows.collect());
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.resources.len(), Request::AlterConfigs(request)),
             (denied.len(), Response::AlterConfigs(refused)),
         )
     }
 
-    pub(super) fn alter_configs_incrementally(&self, mut request: IncrementalAlterConfigsRequest) -> Judged {
+    pub(super) fn alter_configs_incrementally(
+        &self,
+        mut request: IncrementalAlterConfigsRequest,
+    ) -> AuthorizationResult {
         let denied = take_denied(&mut request.resources, |resource| {
             self.may_configure(Operation::AlterConfigs, resource.resource_type, &resource.resource_name)
         });
@@ -81,7 +84,7 @@ impl Judge<'_> {
                 .with_error_message(message)
         });
         let refused = IncrementalAlterConfigsResponse::default().with_responses(rows.collect());
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.resources.len(), Request::IncrementalAlterConfigs(request)),
             (denied.len(), Response::IncrementalAlterConfigs(refused)),
         )

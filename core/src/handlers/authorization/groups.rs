@@ -10,7 +10,7 @@ use chronik_net::codec::{Request, Response};
 use chronik_security::acl::{Operation, ResourceType};
 use kafka_protocol::ResponseError;
 
-use super::{Judge, Judged, message, take_denied};
+use super::{AuthorizationResult, Judge, message, take_denied};
 use crate::coordinator::RequestKind;
 use crate::handlers::groups;
 use crate::security::access::Access;
@@ -21,19 +21,19 @@ pub(super) const DENIED: ResponseError = ResponseError::GroupAuthorizationFailed
 const KEYS_FROM: i16 = 4;
 
 impl Judge<'_> {
-    pub(super) fn join(&self, request: JoinGroupRequest) -> Judged {
+    pub(super) fn join(&self, request: JoinGroupRequest) -> AuthorizationResult {
         self.member(request, |request| &request.group_id, Request::JoinGroup, RequestKind::JoinGroup)
     }
 
-    pub(super) fn sync(&self, request: SyncGroupRequest) -> Judged {
+    pub(super) fn sync(&self, request: SyncGroupRequest) -> AuthorizationResult {
         self.member(request, |request| &request.group_id, Request::SyncGroup, RequestKind::SyncGroup)
     }
 
-    pub(super) fn heartbeat(&self, request: HeartbeatRequest) -> Judged {
+    pub(super) fn heartbeat(&self, request: HeartbeatRequest) -> AuthorizationResult {
         self.member(request, |request| &request.group_id, Request::Heartbeat, RequestKind::Heartbeat)
     }
 
-    pub(super) fn leave(&self, request: LeaveGroupRequest) -> Judged {
+    pub(super) fn leave(&self, request: LeaveGroupRequest) -> AuthorizationResult {
         self.member(request, |request| &request.group_id, Request::LeaveGroup, RequestKind::LeaveGroup)
     }
 
@@ -44,39 +44,39 @@ impl Judge<'_> {
         group: fn(&R) -> &GroupId,
         allowed: fn(R) -> Request,
         refused: fn(R) -> RequestKind,
-    ) -> Judged {
+    ) -> AuthorizationResult {
         match self.may_group(Operation::Read, group(&request)) {
-            true => Judged::Allowed(allowed(request)),
+            true => AuthorizationResult::Allowed(allowed(request)),
             false => self.refuse_kind(refused(request), DENIED),
         }
     }
 
     /// Denies a coordinator request as a whole.
-    pub(super) fn refuse_kind(&self, kind: RequestKind, code: ResponseError) -> Judged {
-        Judged::Refused(Some(groups::refused(self.version, kind, code)))
+    pub(super) fn refuse_kind(&self, kind: RequestKind, code: ResponseError) -> AuthorizationResult {
+        AuthorizationResult::Refused(Some(groups::refused(self.version, kind, code)))
     }
 
-    pub(super) fn describe_groups(&self, mut request: DescribeGroupsRequest) -> Judged {
+    pub(super) fn describe_groups(&self, mut request: DescribeGroupsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.groups, |group| self.may_group(Operation::Describe, group));
         let count = denied.len();
         let refused = RequestKind::DescribeGroups(DescribeGroupsRequest::default().with_groups(denied));
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.groups.len(), Request::DescribeGroups(request)),
             (count, groups::refused(self.version, refused, DENIED)),
         )
     }
 
-    pub(super) fn delete_groups(&self, mut request: DeleteGroupsRequest) -> Judged {
+    pub(super) fn delete_groups(&self, mut request: DeleteGroupsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.groups_names, |group| self.may_group(Operation::Delete, group));
         let count = denied.len();
         let refused = RequestKind::DeleteGroups(DeleteGroupsRequest::default().with_groups_names(denied));
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.groups_names.len(), Request::DeleteGroups(request)),
             (count, groups::refused(self.version, refused, DENIED)),
         )
     }
 
-    pub(super) fn find_coordinator(&self, mut request: FindCoordinatorRequest) -> Judged {
+    pub(super) fn find_coordinator(&self, mut request: FindCoordinatorRequest) -> AuthorizationResult {
         let key_type = if self.version == 0 { 0 } else { request.key_type };
         let check = |key: &str| match key_type {
             0 => (self.may_group(Operation::Describe, key), DENIED),
@@ -93,14 +93,14 @@ impl Judge<'_> {
         };
         if self.version < KEYS_FROM {
             return match check(&request.key) {
-                (true, _) => Judged::Allowed(Request::FindCoordinator(request)),
+                (true, _) => AuthorizationResult::Allowed(Request::FindCoordinator(request)),
                 (false, code) => {
                     let response = FindCoordinatorResponse::default()
                         .with_error_code(code.code())
                         .with_error_message(message(code))
                         .with_node_id(BrokerId(-1))
                         .with_port(-1);
-                    Judged::Refused(Some(Response::FindCoordinator(response)))
+                    AuthorizationResult::Refused(Some(Response::FindCoordinator(response)))
                 }
             };
         }
@@ -121,7 +121,7 @@ impl Judge<'_> {
         });
         let denied = rows.len();
         let refused = Response::FindCoordinator(FindCoordinatorResponse::default().with_coordinators(rows));
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.coordinator_keys.len(), Request::FindCoordinator(request)),
             (denied, refused),
         )

@@ -42,7 +42,7 @@ pub use merge::finish;
 /// The result of authorizing a request.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // The caller destructures it; it is never stored.
-pub enum Judged {
+pub enum AuthorizationResult {
     /// The whole request is allowed.
     Allowed(Request),
     /// The allowed part of the request, and the errors for the denied part, to be merged into the handler's
@@ -62,15 +62,15 @@ struct Judge<'a> {
 }
 
 /// Authorizes a request. If ACLs are disabled, everything is allowed at the cost of a single check.
-pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Request) -> Judged {
+pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Request) -> AuthorizationResult {
     if !access.is_limited() {
-        return Judged::Allowed(request);
+        return AuthorizationResult::Allowed(request);
     }
     let judge = Judge { access, snapshot, version };
     match request {
         // Version discovery and authentication are open to every client.
         Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
-            Judged::Allowed(request)
+            AuthorizationResult::Allowed(request)
         }
         // These handlers authorize each topic themselves, because the result determines the topic's response
         // rows, its records and whether it is auto-created.
@@ -78,14 +78,14 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         | Request::Fetch(_)
         | Request::Metadata(_)
         | Request::DescribeTopicPartitions(_)
-        | Request::DescribeCluster(_) => Judged::Allowed(request),
+        | Request::DescribeCluster(_) => AuthorizationResult::Allowed(request),
         // Authorized per group in `modern::rights`.
-        Request::Modern(_) => Judged::Allowed(request),
+        Request::Modern(_) => AuthorizationResult::Allowed(request),
         // The handler authorizes these, because the required permission depends on the token's owner.
         Request::CreateDelegationToken(_)
         | Request::RenewDelegationToken(_)
         | Request::ExpireDelegationToken(_)
-        | Request::DescribeDelegationToken(_) => Judged::Allowed(request),
+        | Request::DescribeDelegationToken(_) => AuthorizationResult::Allowed(request),
 
         Request::DescribeAcls(_)
         | Request::DescribeLogDirs(_)
@@ -107,7 +107,9 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         }
         Request::AlterClientQuotas(_) => judge.on_cluster(Operation::AlterConfigs, request),
         // An administrator may end a hanging transaction. In Kafka, all other markers come from brokers.
-        Request::WriteTxnMarkers(_) if access.has_on_cluster(Operation::Alter) => Judged::Allowed(request),
+        Request::WriteTxnMarkers(_) if access.has_on_cluster(Operation::Alter) => {
+            AuthorizationResult::Allowed(request)
+        }
         Request::WriteTxnMarkers(_) => judge.on_cluster(Operation::ClusterAction, request),
 
         Request::ListOffsets(request) => judge.list_offsets(request),
@@ -141,7 +143,7 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         Request::DescribeTransactions(request) => judge.describe_transactions(request),
 
         // The handler lists everything, and `merge` removes the entries that the client may not see.
-        Request::ListGroups(_) | Request::ListTransactions(_) => Judged::Allowed(request),
+        Request::ListGroups(_) | Request::ListTransactions(_) => AuthorizationResult::Allowed(request),
     }
 }
 
@@ -189,7 +191,7 @@ fn take_denied<T>(parts: &mut Vec<T>, may: impl Fn(&T) -> bool) -> Vec<T> {
     parts.extract_if(.., |part| !may(part)).collect()
 }
 
-impl Judged {
+impl AuthorizationResult {
     /// Builds the result from the numbers of allowed and denied parts.
     fn in_parts((left, request): (usize, Request), (denied, refused): (usize, Response)) -> Self {
         match (left, denied) {

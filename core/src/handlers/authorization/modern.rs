@@ -8,7 +8,7 @@ use chronik_net::codec::modern::{
 use chronik_net::codec::{ErrorCode, Fault};
 use chronik_security::acl::{Operation, ResourceType};
 
-use crate::coordinator::modern::TopicSight;
+use crate::coordinator::modern::TopicVisibility;
 use crate::metadata::names::{check_topic_name, is_internal};
 use crate::security::access::Access;
 
@@ -21,7 +21,7 @@ pub(crate) struct Rest {
     denied: Vec<(Name, Vec<i32>)>,
 }
 
-impl TopicSight for Access {
+impl TopicVisibility for Access {
     fn sees(&self, topic: &str) -> bool {
         Access::sees(self, Operation::Describe, ResourceType::Topic, topic)
     }
@@ -152,7 +152,7 @@ impl Rest {
             }
             ModernResponse::DescribeShareGroupOffsets(all) => {
                 for group in all.groups.iter_mut().filter(|group| group.fault.is_none()) {
-                    group.topics.retain(|row| TopicSight::sees(access, &row.topic_name));
+                    group.topics.retain(|row| TopicVisibility::sees(access, &row.topic_name));
                     group.topics.extend(self.rows(|partition, fault| Start {
                         partition,
                         start_offset: -1,

@@ -19,7 +19,7 @@ use chronik_security::acl::{Operation, ResourceType};
 use kafka_protocol::ResponseError;
 
 use super::groups::DENIED as GROUP_DENIED;
-use super::{Judge, Judged, take_denied};
+use super::{AuthorizationResult, Judge, take_denied};
 use crate::coordinator::RequestKind;
 use crate::handlers::groups::{self, FETCH_BATCH_FROM};
 use crate::security::access::Access;
@@ -41,7 +41,7 @@ impl Judge<'_> {
         (!self.may_topic(operation, name)).then_some(DENIED)
     }
 
-    pub(super) fn commit_offsets(&self, mut request: OffsetCommitRequest) -> Judged {
+    pub(super) fn commit_offsets(&self, mut request: OffsetCommitRequest) -> AuthorizationResult {
         if !self.may_group(Operation::Read, &request.group_id) {
             return self.refuse_kind(RequestKind::OffsetCommit(request), GROUP_DENIED);
         }
@@ -59,13 +59,16 @@ impl Judge<'_> {
             false
         });
         let denied = refused.topics.len();
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.topics.len(), Request::OffsetCommit(request)),
             (denied, Response::OffsetCommit(refused)),
         )
     }
 
-    pub(super) fn commit_offsets_in_transaction(&self, mut request: TxnOffsetCommitRequest) -> Judged {
+    pub(super) fn commit_offsets_in_transaction(
+        &self,
+        mut request: TxnOffsetCommitRequest,
+    ) -> AuthorizationResult {
         if !self.may_transaction(Operation::Write, &request.transactional_id) {
             let code = ResponseError::TransactionalIdAuthorizationFailed;
             return self.refuse_kind(RequestKind::TxnOffsetCommit(request), code);
@@ -76,13 +79,13 @@ impl Judge<'_> {
         let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Read, &topic.name));
         let count = denied.len();
         let refused = RequestKind::TxnOffsetCommit(TxnOffsetCommitRequest::default().with_topics(denied));
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.topics.len(), Request::TxnOffsetCommit(request)),
             (count, groups::refused(self.version, refused, DENIED)),
         )
     }
 
-    pub(super) fn delete_offsets(&self, mut request: OffsetDeleteRequest) -> Judged {
+    pub(super) fn delete_offsets(&self, mut request: OffsetDeleteRequest) -> AuthorizationResult {
         if !self.may_group(Operation::Delete, &request.group_id) {
             return self.refuse_kind(RequestKind::OffsetDelete(request), GROUP_DENIED);
         }
@@ -98,10 +101,13 @@ impl Judge<'_> {
                 .with_partitions(partitions.collect())
         });
         let refused = Response::OffsetDelete(OffsetDeleteResponse::default().with_topics(rows.collect()));
-        Judged::in_parts((request.topics.len(), Request::OffsetDelete(request)), (denied.len(), refused))
+        AuthorizationResult::in_parts(
+            (request.topics.len(), Request::OffsetDelete(request)),
+            (denied.len(), refused),
+        )
     }
 
-    pub(super) fn fetch_offsets(&self, request: OffsetFetchRequest) -> Judged {
+    pub(super) fn fetch_offsets(&self, request: OffsetFetchRequest) -> AuthorizationResult {
         match self.version >= FETCH_BATCH_FROM {
             true => self.fetch_offsets_of_many(request),
             false => self.fetch_offsets_of_one(request),
@@ -110,12 +116,12 @@ impl Judge<'_> {
 
     /// Authorizes a single-group OffsetFetch. If all topics are denied, the coordinator still gets a request
     /// without topics, so that group-level errors are reported.
-    fn fetch_offsets_of_one(&self, mut request: OffsetFetchRequest) -> Judged {
+    fn fetch_offsets_of_one(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
         if !self.may_group(Operation::Describe, &request.group_id) {
             return self.refuse_kind(RequestKind::OffsetFetch(request), GROUP_DENIED);
         }
         let Some(topics) = &mut request.topics else {
-            return Judged::Allowed(Request::OffsetFetch(request));
+            return AuthorizationResult::Allowed(Request::OffsetFetch(request));
         };
         let denied = take_denied(topics, |topic| self.may_topic(Operation::Describe, &topic.name));
         let rows = denied.iter().map(|topic| {
@@ -131,10 +137,10 @@ impl Judge<'_> {
                 .with_partitions(partitions.collect())
         });
         let refused = Response::OffsetFetch(OffsetFetchResponse::default().with_topics(rows.collect()));
-        Judged::in_parts((1, Request::OffsetFetch(request)), (denied.len(), refused))
+        AuthorizationResult::in_parts((1, Request::OffsetFetch(request)), (denied.len(), refused))
     }
 
-    fn fetch_offsets_of_many(&self, mut request: OffsetFetchRequest) -> Judged {
+    fn fetch_offsets_of_many(&self, mut request: OffsetFetchRequest) -> AuthorizationResult {
         let denied =
             take_denied(&mut request.groups, |group| self.may_group(Operation::Describe, &group.group_id));
         let asked = RequestKind::OffsetFetch(OffsetFetchRequest::default().with_groups(denied));
@@ -145,7 +151,7 @@ impl Judge<'_> {
         refused.extend(request.groups.iter_mut().filter_map(|group| self.take_topics(group)));
         let count = refused.len();
         let refused = Response::OffsetFetch(OffsetFetchResponse::default().with_groups(refused));
-        Judged::in_parts((request.groups.len(), Request::OffsetFetch(request)), (count, refused))
+        AuthorizationResult::in_parts((request.groups.len(), Request::OffsetFetch(request)), (count, refused))
     }
 
     /// Removes the topics that the client may not describe from one group's request, and returns their error

@@ -70,7 +70,7 @@ impl<'a> From<&'a TopicKey> for Subject<'a> {
 
 /// The operations that have been allowed for a connection under one version of the ACLs.
 #[derive(Debug, Default)]
-pub struct TopicRights {
+pub struct TopicPermissionCache {
     /// The version of the ACLs.
     changes: u64,
     /// Allowed operations, as a bit field per topic.
@@ -80,7 +80,7 @@ pub struct TopicRights {
     transactional_id: Option<Box<str>>,
 }
 
-impl TopicRights {
+impl TopicPermissionCache {
     /// Clears the cache if the ACL version has changed.
     fn renew(&mut self, changes: u64) {
         if self.changes != changes {
@@ -111,7 +111,7 @@ impl TopicRights {
 }
 
 /// Authorizes the resources of one request.
-pub struct TopicJudge<'a> {
+pub struct TopicAuthorizer<'a> {
     /// Handler context of the connection's shard.
     pub context: &'a HandlerContext,
     /// The connection that sent the request.
@@ -124,7 +124,7 @@ pub struct TopicJudge<'a> {
     pub operation: Operation,
 }
 
-impl TopicJudge<'_> {
+impl TopicAuthorizer<'_> {
     /// Returns whether the client may perform the operation on `subject`.
     pub fn may<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
         let Some(config) = &self.context.security.authorization else { return true };
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn caches_operation_and_subject_until_the_acls_change() {
-        let mut rights = TopicRights::default();
+        let mut rights = TopicPermissionCache::default();
         let id = Subject::TopicId(Uuid::from_u128(7));
         let (name, transaction) = (Subject::TopicName("a"), Subject::TransactionalId("a"));
         for subject in [id, name, transaction] {
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn cache_holds_at_most_topics_max_entries() {
-        let mut rights = TopicRights::default();
+        let mut rights = TopicPermissionCache::default();
         for number in 0..2 * TOPICS_MAX as u128 {
             rights.remember(Operation::Read, Subject::TopicId(Uuid::from_u128(number)));
             rights.remember(Operation::Read, Subject::TopicName(&number.to_string()));

@@ -25,7 +25,7 @@ use chronik_net::codec::{Request, Response, StrBytes};
 use chronik_security::acl::{Operation, ResourceType};
 use kafka_protocol::ResponseError;
 
-use super::{Judge, Judged, message, take_denied};
+use super::{AuthorizationResult, Judge, message, take_denied};
 use crate::security::access::Access;
 
 const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
@@ -34,7 +34,7 @@ const DENIED: ResponseError = ResponseError::TopicAuthorizationFailed;
 const DELETE_BY_ID_FROM: i16 = 6;
 
 impl Judge<'_> {
-    pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> Judged {
+    pub(super) fn list_offsets(&self, mut request: ListOffsetsRequest) -> AuthorizationResult {
         let denied =
             take_denied(&mut request.topics, |topic| self.may_topic(Operation::Describe, &topic.name));
         let rows = denied.iter().map(|topic| {
@@ -48,11 +48,14 @@ impl Judge<'_> {
                 .with_partitions(partitions.collect())
         });
         let refused = Response::ListOffsets(ListOffsetsResponse::default().with_topics(rows.collect()));
-        Judged::in_parts((request.topics.len(), Request::ListOffsets(request)), (denied.len(), refused))
+        AuthorizationResult::in_parts(
+            (request.topics.len(), Request::ListOffsets(request)),
+            (denied.len(), refused),
+        )
     }
 
     /// Authorizes OffsetForLeaderEpoch, which in Kafka is sent by brokers as well as consumers.
-    pub(super) fn epoch_ends(&self, mut request: OffsetForLeaderEpochRequest) -> Judged {
+    pub(super) fn epoch_ends(&self, mut request: OffsetForLeaderEpochRequest) -> AuthorizationResult {
         let is_broker = self.access.has_on_cluster(Operation::ClusterAction);
         let may = |name: &str| is_broker || self.may_topic(Operation::Describe, name);
         let denied = take_denied(&mut request.topics, |topic| may(&topic.topic));
@@ -65,13 +68,13 @@ impl Judge<'_> {
                 .with_partitions(partitions.collect())
         });
         let refused = OffsetForLeaderEpochResponse::default().with_topics(rows.collect());
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.topics.len(), Request::OffsetForLeaderEpoch(request)),
             (denied.len(), Response::OffsetForLeaderEpoch(refused)),
         )
     }
 
-    pub(super) fn delete_records(&self, mut request: DeleteRecordsRequest) -> Judged {
+    pub(super) fn delete_records(&self, mut request: DeleteRecordsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Delete, &topic.name));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partitions.iter().map(|partition| {
@@ -85,10 +88,13 @@ impl Judge<'_> {
                 .with_partitions(partitions.collect())
         });
         let refused = Response::DeleteRecords(DeleteRecordsResponse::default().with_topics(rows.collect()));
-        Judged::in_parts((request.topics.len(), Request::DeleteRecords(request)), (denied.len(), refused))
+        AuthorizationResult::in_parts(
+            (request.topics.len(), Request::DeleteRecords(request)),
+            (denied.len(), refused),
+        )
     }
 
-    pub(super) fn describe_producers(&self, mut request: DescribeProducersRequest) -> Judged {
+    pub(super) fn describe_producers(&self, mut request: DescribeProducersRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Read, &topic.name));
         let rows = denied.iter().map(|topic| {
             let partitions = topic.partition_indexes.iter().map(|partition| {
@@ -100,13 +106,13 @@ impl Judge<'_> {
             TopicResponse::default().with_name(topic.name.clone()).with_partitions(partitions.collect())
         });
         let refused = DescribeProducersResponse::default().with_topics(rows.collect());
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.topics.len(), Request::DescribeProducers(request)),
             (denied.len(), Response::DescribeProducers(refused)),
         )
     }
 
-    pub(super) fn create_topics(&self, mut request: CreateTopicsRequest) -> Judged {
+    pub(super) fn create_topics(&self, mut request: CreateTopicsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.topics, |topic| {
             self.access.may_here_or_everywhere(Operation::Create, ResourceType::Topic, &topic.name)
         });
@@ -119,10 +125,13 @@ impl Judge<'_> {
                 .with_replication_factor(-1)
         });
         let refused = Response::CreateTopics(CreateTopicsResponse::default().with_topics(rows.collect()));
-        Judged::in_parts((request.topics.len(), Request::CreateTopics(request)), (denied.len(), refused))
+        AuthorizationResult::in_parts(
+            (request.topics.len(), Request::CreateTopics(request)),
+            (denied.len(), refused),
+        )
     }
 
-    pub(super) fn create_partitions(&self, mut request: CreatePartitionsRequest) -> Judged {
+    pub(super) fn create_partitions(&self, mut request: CreatePartitionsRequest) -> AuthorizationResult {
         let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Alter, &topic.name));
         let rows = denied.iter().map(|topic| {
             CreatePartitionsTopicResult::default()
@@ -131,15 +140,15 @@ impl Judge<'_> {
                 .with_error_message(message(DENIED))
         });
         let refused = CreatePartitionsResponse::default().with_results(rows.collect());
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.topics.len(), Request::CreatePartitions(request)),
             (denied.len(), Response::CreatePartitions(refused)),
         )
     }
 
-    pub(super) fn delete_topics(&self, mut request: DeleteTopicsRequest) -> Judged {
+    pub(super) fn delete_topics(&self, mut request: DeleteTopicsRequest) -> AuthorizationResult {
         if self.access.has_on_cluster(Operation::Delete) {
-            return Judged::Allowed(Request::DeleteTopics(request));
+            return AuthorizationResult::Allowed(Request::DeleteTopics(request));
         }
         let mut rows = Vec::new();
         let mut stays = |topic: &DeleteTopicState| {
@@ -161,7 +170,7 @@ impl Judge<'_> {
         };
         let denied = rows.len();
         let refused = Response::DeleteTopics(DeleteTopicsResponse::default().with_responses(rows));
-        Judged::in_parts((left, Request::DeleteTopics(request)), (denied, refused))
+        AuthorizationResult::in_parts((left, Request::DeleteTopics(request)), (denied, refused))
     }
 
     /// Returns the error row for a topic that the client may not delete. If the client may not describe the

@@ -11,7 +11,7 @@ use chronik_net::codec::messages::{
 use chronik_net::codec::{ErrorCode, Request, Response};
 use chronik_security::acl::{Operation, ResourceType};
 
-use super::{Judge, Judged, take_denied};
+use super::{AuthorizationResult, Judge, take_denied};
 use crate::handlers::transactions::{MANY_FROM, refuse_partition, results};
 use crate::security::access::Access;
 
@@ -20,16 +20,16 @@ const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
 impl Judge<'_> {
     /// Authorizes InitProducerId. A request without a transactional id needs only Write on any one topic,
     /// because every idempotent producer sends this request, and Java producers are idempotent by default.
-    pub(super) fn init_producer(&self, request: InitProducerIdRequest) -> Judged {
+    pub(super) fn init_producer(&self, request: InitProducerIdRequest) -> AuthorizationResult {
         let refused = match &request.transactional_id {
             Some(id) if !self.may_transaction(Operation::Write, id) => DENIED,
             Some(id) if request.enable_2_pc && !self.may_transaction(Operation::TwoPhaseCommit, id) => DENIED,
-            Some(_) => return Judged::Allowed(Request::InitProducerId(request)),
+            Some(_) => return AuthorizationResult::Allowed(Request::InitProducerId(request)),
             None if self.access.has_on_cluster(Operation::IdempotentWrite) => {
-                return Judged::Allowed(Request::InitProducerId(request));
+                return AuthorizationResult::Allowed(Request::InitProducerId(request));
             }
             None if self.access.may_any(Operation::Write, ResourceType::Topic) => {
-                return Judged::Allowed(Request::InitProducerId(request));
+                return AuthorizationResult::Allowed(Request::InitProducerId(request));
             }
             None => ErrorCode::ClusterAuthorizationFailed,
         };
@@ -37,12 +37,12 @@ impl Judge<'_> {
             .with_error_code(refused.code())
             .with_producer_id(ProducerId(-1))
             .with_producer_epoch(-1);
-        Judged::Refused(Some(Response::InitProducerId(response)))
+        AuthorizationResult::Refused(Some(Response::InitProducerId(response)))
     }
 
     /// Authorizes AddPartitionsToTxn, which is atomic: if any topic is denied, the other valid partitions get
     /// OPERATION_NOT_ATTEMPTED.
-    pub(super) fn add_partitions(&self, request: AddPartitionsToTxnRequest) -> Judged {
+    pub(super) fn add_partitions(&self, request: AddPartitionsToTxnRequest) -> AuthorizationResult {
         if self.version >= MANY_FROM {
             return self.on_cluster(Operation::ClusterAction, Request::AddPartitionsToTxn(request));
         }
@@ -54,7 +54,7 @@ impl Judge<'_> {
             let denied: BTreeSet<&str> =
                 names.filter(|name| !self.may_topic(Operation::Write, name)).collect();
             if denied.is_empty() {
-                return Judged::Allowed(Request::AddPartitionsToTxn(request));
+                return AuthorizationResult::Allowed(Request::AddPartitionsToTxn(request));
             }
             results(topics, |_, topic, partition| match denied.contains(topic) {
                 true => ErrorCode::TopicAuthorizationFailed,
@@ -63,36 +63,41 @@ impl Judge<'_> {
             })
         };
         let response = AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(rows);
-        Judged::Refused(Some(Response::AddPartitionsToTxn(response)))
+        AuthorizationResult::Refused(Some(Response::AddPartitionsToTxn(response)))
     }
 
-    pub(super) fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> Judged {
+    pub(super) fn add_offsets(&self, request: AddOffsetsToTxnRequest) -> AuthorizationResult {
         let refused = if !self.may_transaction(Operation::Write, &request.transactional_id) {
             DENIED
         } else if !self.may_group(Operation::Read, &request.group_id) {
             ErrorCode::GroupAuthorizationFailed
         } else {
-            return Judged::Allowed(Request::AddOffsetsToTxn(request));
+            return AuthorizationResult::Allowed(Request::AddOffsetsToTxn(request));
         };
         let response = AddOffsetsToTxnResponse::default().with_error_code(refused.code());
-        Judged::Refused(Some(Response::AddOffsetsToTxn(response)))
+        AuthorizationResult::Refused(Some(Response::AddOffsetsToTxn(response)))
     }
 
-    pub(super) fn end_transaction(&self, request: EndTxnRequest) -> Judged {
+    pub(super) fn end_transaction(&self, request: EndTxnRequest) -> AuthorizationResult {
         if self.may_transaction(Operation::Write, &request.transactional_id) {
-            return Judged::Allowed(Request::EndTxn(request));
+            return AuthorizationResult::Allowed(Request::EndTxn(request));
         }
-        Judged::Refused(Some(Response::EndTxn(EndTxnResponse::default().with_error_code(DENIED.code()))))
+        AuthorizationResult::Refused(Some(Response::EndTxn(
+            EndTxnResponse::default().with_error_code(DENIED.code()),
+        )))
     }
 
-    pub(super) fn describe_transactions(&self, mut request: DescribeTransactionsRequest) -> Judged {
+    pub(super) fn describe_transactions(
+        &self,
+        mut request: DescribeTransactionsRequest,
+    ) -> AuthorizationResult {
         let denied =
             take_denied(&mut request.transactional_ids, |id| self.may_transaction(Operation::Describe, id));
         let count = denied.len();
         let row = |id| TransactionState::default().with_transactional_id(id).with_error_code(DENIED.code());
         let rows = denied.into_iter().map(row).collect();
         let refused = DescribeTransactionsResponse::default().with_transaction_states(rows);
-        Judged::in_parts(
+        AuthorizationResult::in_parts(
             (request.transactional_ids.len(), Request::DescribeTransactions(request)),
             (count, Response::DescribeTransactions(refused)),
         )

@@ -29,7 +29,7 @@ use crate::security::audit::Audit;
 
 /// Maximum number of items per log line. Further items go on additional lines, so that a large request does
 /// not produce an equally long line.
-const IN_LINE_MAX: usize = 50;
+const ITEMS_PER_LINE_MAX: usize = 50;
 
 /// A change that a client has requested.
 pub struct Asked {
@@ -54,7 +54,7 @@ impl Asked {
     /// Writes the changes that took effect to the audit log.
     pub fn tell(&self, audit: &Audit, answer: &Response) {
         let (what, things) = done(&self.request, answer);
-        for things in things.chunks(IN_LINE_MAX) {
+        for things in things.chunks(ITEMS_PER_LINE_MAX) {
             audit.changed(&self.who, self.from, &format_args!("{what}: {}", things.join(", ")));
         }
     }
@@ -118,11 +118,11 @@ fn done(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
             });
             ("configs changed", made(rows))
         }
-        _ => done_to_security(request, answer),
+        _ => security_changes(request, answer),
     }
 }
 
-fn done_to_security(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
+fn security_changes(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
     match (request, answer) {
         (Request::CreateAcls(request), Response::CreateAcls(answer)) => {
             let rows = request.creations.iter().zip(&answer.results);
@@ -139,11 +139,11 @@ fn done_to_security(request: &Request, answer: &Response) -> (&'static str, Vec<
             let codes = answer.entries.iter().map(|row| row.error_code);
             ("quotas changed", made(codes.zip(quotas(request))))
         }
-        _ => done_to_members(request, answer),
+        _ => membership_changes(request, answer),
     }
 }
 
-fn done_to_members(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
+fn membership_changes(request: &Request, answer: &Response) -> (&'static str, Vec<String>) {
     let one = |code, what: String| made([(code, what)].into_iter());
     match (request, answer) {
         (Request::UnregisterBroker(request), Response::UnregisterBroker(answer)) => {

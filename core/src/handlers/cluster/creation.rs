@@ -29,7 +29,7 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 /// Maximum number of partitions per chunk, unless a single topic has more. Planning a chunk takes a few
 /// milliseconds in a debug build.
-const PIECE_PARTITIONS: usize = 64;
+const CHUNK_PARTITIONS_MAX: usize = 64;
 
 /// First version whose clients know THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const QUOTA_EXCEEDED_FROM: i16 = 6;
@@ -72,7 +72,7 @@ pub(crate) async fn auto_create(
     let partitions = usize::try_from(context.router.snapshot().config.num_partitions).unwrap_or(1).max(1);
     let mut failed = Vec::new();
     // If a topic is not created in time, the client requests it again.
-    for piece in names.chunks((PIECE_PARTITIONS / partitions).max(1)) {
+    for piece in names.chunks((CHUNK_PARTITIONS_MAX / partitions).max(1)) {
         let left_ms = left_until(deadline_ms);
         if left_ms == 0 {
             break;
@@ -108,7 +108,7 @@ fn pieces(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<Create
     let config_bytes: usize = values.map(|value| value.len()).sum();
     let is_whole = request.validate_only
         || request.timeout_ms <= 0
-        || all <= PIECE_PARTITIONS
+        || all <= CHUNK_PARTITIONS_MAX
         || all > REQUEST_PARTITIONS_MAX
         || config_bytes > REQUEST_CONFIG_BYTES_MAX;
     if is_whole {
@@ -126,7 +126,7 @@ fn pieces(mut request: CreateTopicsRequest, config: &BrokerConfig) -> Vec<Create
         match cut.last_mut().filter(|_| needed <= room) {
             Some(piece) => piece.push(topic),
             None => {
-                room = PIECE_PARTITIONS;
+                room = CHUNK_PARTITIONS_MAX;
                 cut.push(vec![topic]);
             }
         }
@@ -167,7 +167,7 @@ mod tests {
         let many = |count: usize| request((0..count).map(|n| topic(&format!("t{n:04}"), 1)).collect());
         assert_eq!(cut(many(64)).len(), 1);
         let pieces = cut(many(1_000));
-        assert!(pieces.iter().all(|piece| piece.len() <= PIECE_PARTITIONS));
+        assert!(pieces.iter().all(|piece| piece.len() <= CHUNK_PARTITIONS_MAX));
         assert_eq!(pieces.len(), 16);
         let names: Vec<String> = pieces.concat();
         assert_eq!(names.len(), 1_000);

@@ -15,7 +15,7 @@ use chronik_wal::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use uuid::Uuid;
 
-use crate::handlers::{NONE, OPERATIONS_NOT_ASKED, PartitionRow, cluster_operations};
+use crate::handlers::{AUTHORIZED_OPERATIONS_OMITTED, NONE, PartitionRow, cluster_operations};
 use crate::metadata::controller::REQUEST_PARTITIONS_MAX;
 use crate::metadata::names::{check_topic_name, is_internal};
 use crate::metadata::snapshot::{Leader, Snapshot, TopicView};
@@ -103,7 +103,7 @@ impl MetadataQuery<'_> {
     fn topic_operations(&self, topic: &str) -> i32 {
         match self.include_topic_authorized_operations {
             true => self.access.operations(ResourceType::Topic, topic),
-            false => OPERATIONS_NOT_ASKED,
+            false => AUTHORIZED_OPERATIONS_OMITTED,
         }
     }
 }
@@ -132,7 +132,7 @@ pub struct TopicRow {
     pub id: Uuid,
     /// Whether this is an internal topic.
     pub is_internal: bool,
-    /// Authorized operations as a bit field, or [`OPERATIONS_NOT_ASKED`].
+    /// Authorized operations as a bit field, or [`AUTHORIZED_OPERATIONS_OMITTED`].
     pub authorized_operations: i32,
     view: Option<Arc<TopicView>>,
 }
@@ -160,7 +160,7 @@ pub struct MetadataAnswer {
     pub snapshot: Arc<Snapshot>,
     /// The topics.
     pub topics: Vec<TopicRow>,
-    /// Authorized operations on the cluster as a bit field, or [`OPERATIONS_NOT_ASKED`].
+    /// Authorized operations on the cluster as a bit field, or [`AUTHORIZED_OPERATIONS_OMITTED`].
     pub cluster_authorized_operations: i32,
     /// Top-level error of v13; 0 for none.
     pub error_code: i16,
@@ -324,7 +324,7 @@ fn refused_row(name: Option<&str>, id: Uuid, code: ResponseError) -> TopicRow {
         name: name.map(Arc::from),
         id,
         is_internal: false,
-        authorized_operations: OPERATIONS_NOT_ASKED,
+        authorized_operations: AUTHORIZED_OPERATIONS_OMITTED,
         view: None,
     }
 }

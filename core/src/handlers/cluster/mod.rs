@@ -24,7 +24,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::{OPERATIONS_NOT_ASKED, cluster_operations};
+use super::{AUTHORIZED_OPERATIONS_OMITTED, cluster_operations};
 use crate::metadata::command::Replica;
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::security::access::Access;
@@ -50,7 +50,7 @@ pub fn describe_cluster(
             .with_endpoint_type(request.endpoint_type)
             .with_error_code(error.code())
             .with_error_message(Some(text("This is an endpoint of type BROKER.")))
-            .with_cluster_authorized_operations(OPERATIONS_NOT_ASKED);
+            .with_cluster_authorized_operations(AUTHORIZED_OPERATIONS_OMITTED);
     }
     let listed = snapshot.brokers.iter().filter_map(|(node, broker)| {
         let is_fenced = snapshot.fenced.contains(node);

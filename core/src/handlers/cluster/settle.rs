@@ -8,7 +8,7 @@
 //! out to be down, the response waits briefly for the new leader. If a node is merely slow, the response is
 //! built from the snapshot as usual, at most [`WAIT_MS`] later.
 //!
-//! [`Look`] makes the decisions, and [`settle`] executes them on the connection's shard.
+//! [`LeaderCheck`] makes the decisions, and [`settle`] executes them on the connection's shard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,13 +44,13 @@ pub enum Step {
 
 /// The state of one leader check: which nodes were found reachable or unreachable.
 #[derive(Debug)]
-pub struct Look {
+pub struct LeaderCheck {
     deadline_ms: u64,
     there: BTreeSet<NodeId>,
     lost: BTreeSet<NodeId>,
 }
 
-impl Look {
+impl LeaderCheck {
     /// Starts a check on node `own`.
     #[must_use]
     pub fn new(own: NodeId, now_ms: u64) -> Self {
@@ -94,7 +94,7 @@ pub async fn settle(
     context: &HandlerContext,
     leaders: impl Fn(&Snapshot) -> Vec<Leader>,
 ) -> BTreeSet<NodeId> {
-    let mut look = Look::new(context.router.snapshot().node, clock::monotonic_ms());
+    let mut look = LeaderCheck::new(context.router.snapshot().node, clock::monotonic_ms());
     loop {
         let found = leaders(&context.router.snapshot());
         let now_ms = clock::monotonic_ms();
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn probes_each_remote_leader_once_and_never_this_node() {
-        let mut look = Look::new(NodeId(1), 0);
+        let mut look = LeaderCheck::new(NodeId(1), 0);
         let leaders = [leader(1, 1), leader(2, 1), leader(3, 1), leader(2, 7)];
         assert_eq!(look.step(&leaders, 1), Step::Ask(NodeId(2)));
         look.heard(NodeId(2), true);
@@ -134,13 +134,13 @@ mod tests {
         look.heard(NodeId(3), true);
         assert_eq!(look.step(&leaders, 1), Step::Answer);
         assert!(look.into_lost().is_empty());
-        assert_eq!(Look::new(NodeId(1), 0).step(&[leader(1, 1)], 0), Step::Answer);
-        assert_eq!(Look::new(NodeId(1), 0).step(&[], 0), Step::Answer);
+        assert_eq!(LeaderCheck::new(NodeId(1), 0).step(&[leader(1, 1)], 0), Step::Answer);
+        assert_eq!(LeaderCheck::new(NodeId(1), 0).step(&[], 0), Step::Answer);
     }
 
     #[test]
     fn waits_for_and_probes_the_successor_of_a_lost_leader() {
-        let mut look = Look::new(NodeId(1), 0);
+        let mut look = LeaderCheck::new(NodeId(1), 0);
         assert_eq!(look.step(&[leader(2, 1)], 0), Step::Ask(NodeId(2)));
         look.heard(NodeId(2), false);
         assert_eq!(look.step(&[leader(2, 1)], 1), Step::Wait);
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn always_responds_by_the_deadline() {
-        let mut look = Look::new(NodeId(1), 100);
+        let mut look = LeaderCheck::new(NodeId(1), 100);
         look.heard(NodeId(2), false);
         assert_eq!(look.step(&[leader(2, 1)], 100 + WAIT_MS - 1), Step::Wait);
         assert_eq!(look.step(&[leader(2, 1)], 100 + WAIT_MS), Step::Answer);

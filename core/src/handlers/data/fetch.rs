@@ -2,7 +2,7 @@
 //! response within the byte limits.
 //!
 //! Runs on the connection's shard. The shards share a count of the bytes available for the fetch
-//! (`FoundElsewhere`). As soon as one shard sees enough bytes, the other shards stop waiting too
+//! (`SharedFetchBytes`). As soon as one shard sees enough bytes, the other shards stop waiting too
 //! (`FetchNow`). A fetch from many shards therefore waits no longer than a fetch from one.
 //!
 //! Invariants: a session caches partitions but not permissions. Every request is authorized, and authorized
@@ -26,16 +26,18 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, ShardId};
 use chronik_wal::{batch, producer_state};
 
 use super::fetch_session::{PartitionKey, Plan, SessionRequest, Told, TopicKey, Wanted};
-use crate::handlers::authorization::topic_rights::{Subject, TopicJudge, Waiting};
+use crate::handlers::authorization::topic_rights::{Subject, TopicAuthorizer, Waiting};
 use crate::handlers::context::{Connection, HandlerContext, resolve_key};
-use crate::handlers::dispatch::{Later, Outcome, frame, frame_or_leave};
+use crate::handlers::dispatch::{Later, Outcome, frame, frame_or_close};
 use crate::handlers::gather::{First, first, slice_for};
 use crate::handlers::meter::Meter;
-use crate::handlers::users::login::TURNED_AWAY;
+use crate::handlers::users::login::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 use crate::shard::clients::trim;
-use crate::shard::message::{FetchItem, FetchOutcome, FetchSlice, FoundElsewhere, Isolation, Reply, Request};
+use crate::shard::message::{
+    FetchItem, FetchOutcome, FetchSlice, Isolation, Reply, Request, SharedFetchBytes,
+};
 
 /// First version with topic ids.
 const BY_ID_FROM: i16 = 13;
@@ -86,7 +88,8 @@ pub fn start(
     let max_bytes = max_bytes.min(context.response_allowance().max(1));
     let is_committed_only = request.isolation_level == 1;
     let api = header.api.name();
-    let mut judge = TopicJudge { context, connection, snapshot: &snapshot, api, operation: Operation::Read };
+    let mut judge =
+        TopicAuthorizer { context, connection, snapshot: &snapshot, api, operation: Operation::Read };
     let reading = prepare(&mut judge, &request, plan, max_bytes);
     connection.note_owners(&context.router, reading.slices.iter().map(|(shard, _)| *shard));
     let rack = rack_of(&request, header.api_version);
@@ -118,7 +121,7 @@ pub fn start(
             }
         }
         if client.as_ref().is_some_and(|client| client.is_turned_away(&context)) {
-            return Outcome::Refuse(TURNED_AWAY);
+            return Outcome::Refuse(STALE_ACLS_REASON);
         }
         if let Some(access) = client.and_then(|client| client.changed_access(&context, api)) {
             withhold(&access, &snapshot, &plan, &mut outcomes);
@@ -134,12 +137,12 @@ pub fn start(
             sleep(NO_MEMORY_PAUSE).await;
         }
         if !meter.may_send(|| record_bytes(&outcomes)) {
-            return frame(too_soon(&context, &plan, &meter).encode(&header));
+            return frame(throttled_response(&context, &plan, &meter).encode(&header));
         }
         let is_orphaned = outcomes.iter().any(|outcome| outcome.is_orphaned);
         let mut response = respond(&context, &snapshot, &listener, plan, outcomes, is_committed_only);
         response.throttle_time_ms = meter.throttle_ms();
-        frame_or_leave(response.encode(&header), is_orphaned)
+        frame_or_close(response.encode(&header), is_orphaned)
     })
 }
 
@@ -151,7 +154,7 @@ fn record_bytes(outcomes: &[FetchOutcome]) -> usize {
 ///
 /// A new session is dropped, because a client treats a first response without partitions as "no session" and
 /// starts over. An existing session is unchanged, so its next response still reports every pending update.
-fn too_soon(context: &HandlerContext, plan: &Plan, meter: &Meter) -> FetchResponse {
+fn throttled_response(context: &HandlerContext, plan: &Plan, meter: &Meter) -> FetchResponse {
     if !plan.incremental {
         drop(context.sessions.borrow_mut().take(plan.session_id));
         context.count_sessions();
@@ -206,7 +209,7 @@ fn wanted(partition: &FetchPartition) -> Wanted {
     }
 }
 
-fn prepare(judge: &mut TopicJudge<'_>, request: &FetchRequest, plan: Plan, max_bytes: u32) -> Reading {
+fn prepare(judge: &mut TopicAuthorizer<'_>, request: &FetchRequest, plan: Plan, max_bytes: u32) -> Reading {
     let (router, snapshot) = (&judge.context.router, judge.snapshot);
     let slice = FetchSlice {
         // A response never exceeds `max_bytes`, so the fetch must not wait for more than that.
@@ -249,7 +252,7 @@ fn prepare(judge: &mut TopicJudge<'_>, request: &FetchRequest, plan: Plan, max_b
         places.push(place);
         outcomes.push(FetchOutcome::refused(ErrorCode::NotLeaderOrFollower));
     }
-    let elsewhere = (slices.len() > 1).then(FoundElsewhere::default);
+    let elsewhere = (slices.len() > 1).then(SharedFetchBytes::default);
     for (_, (slice, _)) in &mut slices {
         slice.elsewhere.clone_from(&elsewhere);
         if refused {

@@ -166,7 +166,7 @@ pub struct Plan {
 
 /// A session that is being moved to another shard.
 #[derive(Debug)]
-pub struct SessionParcel {
+pub struct MovedSession {
     id: i32,
     session: Box<Session>,
 }
@@ -231,17 +231,17 @@ impl SessionCache {
     }
 
     /// Removes a session so that it can move to another shard.
-    pub fn take(&mut self, id: i32) -> Option<SessionParcel> {
+    pub fn take(&mut self, id: i32) -> Option<MovedSession> {
         let session = self.sessions.remove(&id)?;
         self.partition_count -= session.slots.len();
-        Some(SessionParcel { id, session: Box::new(session) })
+        Some(MovedSession { id, session: Box::new(session) })
     }
 
     /// Inserts a session that comes from another shard. The session is dropped, as if evicted, if the cache
     /// is full or already has a session with the same id. Ids can collide only after a shard's id counter has
     /// wrapped around.
-    pub fn put(&mut self, parcel: SessionParcel, now_ms: u64) {
-        let SessionParcel { id, session } = parcel;
+    pub fn put(&mut self, parcel: MovedSession, now_ms: u64) {
+        let MovedSession { id, session } = parcel;
         let partition_count = session.slots.len();
         if !self.sessions.contains_key(&id) && self.make_room(partition_count, now_ms) {
             self.partition_count += partition_count;

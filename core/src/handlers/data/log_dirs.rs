@@ -147,7 +147,7 @@ mod tests {
     use super::*;
     use crate::config::layers::ConfigMap;
     use crate::handlers::tests::World;
-    use crate::metadata::command::{Command, PartitionPlacement, Replica};
+    use crate::metadata::command::{Command, PartitionAssignment, Replica};
 
     const HERE: &str = "/var/lib/chronik";
 
@@ -162,7 +162,7 @@ mod tests {
             id: uuid::Uuid::from_u128(8),
             name: "elsewhere".to_owned(),
             configs: ConfigMap::new(),
-            partitions: vec![PartitionPlacement {
+            partitions: vec![PartitionAssignment {
                 group: RaftGroupId(group.0),
                 replicas,
                 first_leader: None,

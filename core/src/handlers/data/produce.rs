@@ -20,9 +20,9 @@ use chronik_wal::batch::{self, BatchInfo};
 use chronik_wal::compress::Compression;
 use chronik_wal::types::{NodeId, ShardId};
 
-use crate::handlers::authorization::topic_rights::{Subject, TopicJudge};
+use crate::handlers::authorization::topic_rights::{Subject, TopicAuthorizer};
 use crate::handlers::context::{Connection, HandlerContext, resolve};
-use crate::handlers::dispatch::{Done, Outcome, frame, frame_or_leave};
+use crate::handlers::dispatch::{Done, Outcome, frame, frame_or_close};
 use crate::handlers::gather::slice_for;
 use crate::handlers::meter::Meter;
 use crate::metadata::snapshot::Snapshot;
@@ -91,7 +91,8 @@ pub fn start(
     let listener = connection.listener.clone();
     let trust = connection.trust;
     let api = header.api.name();
-    let mut judge = TopicJudge { context, connection, snapshot: &snapshot, api, operation: Operation::Write };
+    let mut judge =
+        TopicAuthorizer { context, connection, snapshot: &snapshot, api, operation: Operation::Write };
     let transaction = match request.acks {
         -1..=1 => transaction_of(&request, header.api_version, &mut judge),
         _ => Err(ErrorCode::InvalidRequiredAcks),
@@ -138,7 +139,7 @@ pub fn start(
 impl Gather {
     /// Splits the request by owning shard. Partitions that are rejected immediately get their error in the
     /// response.
-    fn cut(&mut self, request: ProduceRequest, judge: &mut TopicJudge<'_>) -> Vec<(ShardId, Filling)> {
+    fn cut(&mut self, request: ProduceRequest, judge: &mut TopicAuthorizer<'_>) -> Vec<(ShardId, Filling)> {
         let internal_allowed = self.header.client_id.as_deref() == Some(ADMIN_CLIENT_ID);
         let router = &self.context.router;
         let mut slices = Vec::new();
@@ -198,9 +199,9 @@ impl Gather {
             // client look up the leader again.
             return done(if refused == 0 { Outcome::NoReply } else { Outcome::Close });
         }
-        name_leaders(&mut self.response, &self.snapshot, &self.listener);
+        add_leader_endpoints(&mut self.response, &self.snapshot, &self.listener);
         self.response.throttle_time_ms = self.meter.throttle_ms();
-        done(frame_or_leave(self.response.encode(&self.header), self.is_orphaned));
+        done(frame_or_close(self.response.encode(&self.header), self.is_orphaned));
     }
 }
 
@@ -212,7 +213,7 @@ impl Gather {
 fn transaction_of(
     request: &ProduceRequest,
     version: i16,
-    judge: &mut TopicJudge<'_>,
+    judge: &mut TopicAuthorizer<'_>,
 ) -> Result<Option<Arc<ProduceTransaction>>, ErrorCode> {
     let partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let batches = partitions.filter_map(|partition| batch::peek(partition.records.as_deref()?).ok());
@@ -254,7 +255,7 @@ fn fill(partition: &mut ProducePartitionResponse, outcome: ProduceOutcome) {
 }
 
 /// Adds the addresses of the leaders that the response names (KIP-951).
-fn name_leaders(response: &mut ProduceResponse, snapshot: &Snapshot, listener: &str) {
+fn add_leader_endpoints(response: &mut ProduceResponse, snapshot: &Snapshot, listener: &str) {
     let leaders = response.topics.iter().flat_map(|topic| &topic.partitions);
     let leaders = leaders.filter_map(|partition| partition.current_leader).map(|leader| leader.leader_id);
     response.node_endpoints = endpoints(leaders, snapshot, listener);

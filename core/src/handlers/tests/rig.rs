@@ -25,7 +25,7 @@ use crate::handlers::dispatch::{Done, Outcome, Started, dispatch};
 use crate::metadata::command::Command;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::links::NodeProbe;
-use crate::runtime::pump::Mail;
+use crate::runtime::pump::MailboxItem;
 use crate::runtime::router::{Inbound, Router};
 use crate::security::NodeSecurity;
 use crate::security::access::Access;
@@ -64,7 +64,7 @@ impl Rig {
     pub(super) fn secured(world: World, security: NodeSecurity) -> Self {
         let security = Arc::new(security);
         let published = Arc::new(ArcSwap::new(world.snapshot()));
-        let (sender, _) = mailbox::<Mail>(1).unwrap();
+        let (sender, _) = mailbox::<MailboxItem>(1).unwrap();
         let metrics = Arc::default();
         let context = HandlerContext {
             router: Rc::new(Router::new(ShardId(0), &[sender], published.clone())),

@@ -26,7 +26,7 @@ use super::cluster::metadata_changes::{self, AUTO_CREATE_MS};
 use super::context::{HandlerContext, resolve_name};
 use crate::coordinator::Name;
 use crate::coordinator::transaction::{
-    ProducerEpoch, TransactionAnswer, TransactionQuestion, TransactionRequest,
+    ProducerEpoch, TransactionOperation, TransactionRequest, TransactionResponse,
 };
 use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE, is_internal};
 use crate::metadata::snapshot::Snapshot;
@@ -46,18 +46,18 @@ const BUMPS_FROM: i16 = 5;
 pub(super) async fn ask(
     context: &HandlerContext,
     id: &str,
-    question: TransactionQuestion,
-) -> TransactionAnswer {
+    question: TransactionOperation,
+) -> TransactionResponse {
     let snapshot = context.router.snapshot();
     let Some((_, view)) = snapshot.coordinator_partition(TRANSACTION_STATE, id) else {
-        return TransactionAnswer::Refused(ErrorCode::NotCoordinator);
+        return TransactionResponse::Refused(ErrorCode::NotCoordinator);
     };
     let group = view.group;
     let request = Box::new(TransactionRequest { id: id.into(), question });
     let question = Question::Transaction { partition: group, request };
     match context.router.ask(context.router.owner(group), question).1.await {
         Some(Reply::Transaction(answer)) => *answer,
-        _ => TransactionAnswer::Refused(ErrorCode::CoordinatorNotAvailable),
+        _ => TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable),
     }
 }
 
@@ -65,19 +65,19 @@ pub(super) async fn ask(
 pub(super) async fn ask_with_id(
     context: &HandlerContext,
     id: &str,
-    question: impl Fn(Option<i64>) -> TransactionQuestion,
-) -> TransactionAnswer {
+    question: impl Fn(Option<i64>) -> TransactionOperation,
+) -> TransactionResponse {
     match ask(context, id, question(None)).await {
-        TransactionAnswer::NeedsProducerId => match new_id(context).await {
+        TransactionResponse::NeedsProducerId => match new_id(context).await {
             Ok(spare) => ask(context, id, question(Some(spare))).await,
-            Err(error) => TransactionAnswer::Refused(error),
+            Err(error) => TransactionResponse::Refused(error),
         },
         answer => answer,
     }
 }
 
 /// Maps PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for clients that do not know PRODUCER_FENCED.
-pub(super) fn known_to(knows_fenced: bool, error: ErrorCode) -> ErrorCode {
+pub(super) fn downgrade_fenced_error(knows_fenced: bool, error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,
         error => error,
@@ -130,20 +130,20 @@ async fn add_to(
     }
     let producer = ProducerEpoch { id: transaction.producer_id.0, epoch: transaction.producer_epoch };
     let question = match transaction.verify_only {
-        true => TransactionQuestion::Verify { producer, partitions },
-        false => TransactionQuestion::Add { producer, partitions, version: 1 },
+        true => TransactionOperation::Verify { producer, partitions },
+        false => TransactionOperation::Add { producer, partitions, version: 1 },
     };
     let absent = match version >= ABORTABLE_FROM {
         true => ErrorCode::TransactionAbortable,
         false => ErrorCode::InvalidTxnState,
     };
     match ask(context, &transaction.transactional_id, question).await {
-        TransactionAnswer::Added => results(&transaction.topics, |_, _, _| ErrorCode::None),
-        TransactionAnswer::Verified(verified) => results(&transaction.topics, |place, _, _| {
+        TransactionResponse::Added => results(&transaction.topics, |_, _, _| ErrorCode::None),
+        TransactionResponse::Verified(verified) => results(&transaction.topics, |place, _, _| {
             if verified.get(place) == Some(&true) { ErrorCode::None } else { absent }
         }),
-        TransactionAnswer::Refused(error) => {
-            let error = known_to(version >= FENCED_FROM, error);
+        TransactionResponse::Refused(error) => {
+            let error = downgrade_fenced_error(version >= FENCED_FROM, error);
             results(&transaction.topics, |_, _, _| error)
         }
         _ => results(&transaction.topics, |_, _, _| ErrorCode::UnknownServerError),
@@ -208,10 +208,10 @@ pub async fn add_offsets(
         Some(partition) => {
             let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
             let partitions = vec![(CONSUMER_OFFSETS.into(), partition)];
-            let question = TransactionQuestion::Add { producer, partitions, version: 1 };
+            let question = TransactionOperation::Add { producer, partitions, version: 1 };
             match ask(&context, &request.transactional_id, question).await {
-                TransactionAnswer::Added => ErrorCode::None,
-                TransactionAnswer::Refused(error) => known_to(version >= FENCED_FROM, error),
+                TransactionResponse::Added => ErrorCode::None,
+                TransactionResponse::Refused(error) => downgrade_fenced_error(version >= FENCED_FROM, error),
                 _ => ErrorCode::UnknownServerError,
             }
         }
@@ -223,20 +223,19 @@ pub async fn add_offsets(
 pub async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let bumps = version >= BUMPS_FROM;
-    let question = |spare| TransactionQuestion::End {
+    let question = |spare| TransactionOperation::End {
         producer,
         commits: request.committed,
         version: if bumps { 2 } else { 1 },
         spare,
     };
     let response = match ask_with_id(&context, &request.transactional_id, question).await {
-        TransactionAnswer::Producer(next) if bumps => {
+        TransactionResponse::Producer(next) if bumps => {
             EndTxnResponse::default().with_producer_id(ProducerId(next.id)).with_producer_epoch(next.epoch)
         }
-        TransactionAnswer::Producer(_) => EndTxnResponse::default(),
-        TransactionAnswer::Refused(error) => {
-            EndTxnResponse::default().with_error_code(known_to(version >= FENCED_FROM, error).code())
-        }
+        TransactionResponse::Producer(_) => EndTxnResponse::default(),
+        TransactionResponse::Refused(error) => EndTxnResponse::default()
+            .with_error_code(downgrade_fenced_error(version >= FENCED_FROM, error).code()),
         _ => EndTxnResponse::default().with_error_code(ErrorCode::UnknownServerError.code()),
     };
     Response::EndTxn(response)

@@ -10,7 +10,7 @@ use chronik_net::codec::messages::{InitProducerIdRequest, InitProducerIdResponse
 use chronik_net::codec::{ErrorCode, Response};
 use chronik_wal::types::ShardId;
 
-use crate::coordinator::transaction::{ProducerEpoch, TransactionAnswer, TransactionQuestion};
+use crate::coordinator::transaction::{ProducerEpoch, TransactionOperation, TransactionResponse};
 use crate::handlers::context::HandlerContext;
 use crate::handlers::transactions;
 use crate::shard::message::{Reply, Request as Question};
@@ -26,11 +26,11 @@ pub async fn init(context: Rc<HandlerContext>, version: i16, request: InitProduc
         (Ok(_), None) => new_id(&context).await.map(|id| ProducerEpoch { id, epoch: 0 }),
         (Ok(former), Some(id)) => {
             let timeout_ms = request.transaction_timeout_ms;
-            let question = |spare| TransactionQuestion::Init { timeout_ms, former, spare };
+            let question = |spare| TransactionOperation::Init { timeout_ms, former, spare };
             match transactions::ask_with_id(&context, id, question).await {
-                TransactionAnswer::Producer(producer) => Ok(producer),
-                TransactionAnswer::Refused(error) => {
-                    Err(transactions::known_to(version >= FENCED_FROM, error))
+                TransactionResponse::Producer(producer) => Ok(producer),
+                TransactionResponse::Refused(error) => {
+                    Err(transactions::downgrade_fenced_error(version >= FENCED_FROM, error))
                 }
                 _ => Err(ErrorCode::UnknownServerError),
             }

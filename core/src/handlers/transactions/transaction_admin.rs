@@ -18,7 +18,7 @@ use regex::Regex;
 
 use super::ask;
 use crate::coordinator::transaction::{
-    ListFilter, ProducerEpoch, State, TransactionAnswer, TransactionQuestion, TransactionRequest,
+    ListFilter, ProducerEpoch, State, TransactionOperation, TransactionRequest, TransactionResponse,
     TransactionView,
 };
 use crate::handlers::context::{HandlerContext, resolve_name};
@@ -27,7 +27,7 @@ use crate::shard::message::{MarkerItem, Reply, Request as Question};
 
 /// Kafka transaction states that are never visible in chronik. They are valid in a state filter, but match
 /// nothing.
-const PASSING_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
+const TRANSIENT_STATES: [&str; 2] = ["Dead", "PrepareEpochFence"];
 
 fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
@@ -37,9 +37,9 @@ fn text(text: &str) -> StrBytes {
 pub async fn describe(context: Rc<HandlerContext>, request: DescribeTransactionsRequest) -> Response {
     let mut response = DescribeTransactionsResponse::default();
     for id in request.transactional_ids {
-        let state = match ask(&context, &id, TransactionQuestion::Describe).await {
-            TransactionAnswer::Described(view) => described(&view),
-            TransactionAnswer::Refused(error) => TransactionState::default().with_error_code(error.code()),
+        let state = match ask(&context, &id, TransactionOperation::Describe).await {
+            TransactionResponse::Described(view) => described(&view),
+            TransactionResponse::Refused(error) => TransactionState::default().with_error_code(error.code()),
             _ => TransactionState::default().with_error_code(ErrorCode::UnknownServerError.code()),
         };
         response.transaction_states.push(state.with_transactional_id(id));
@@ -72,7 +72,8 @@ fn described(view: &TransactionView) -> TransactionState {
 /// Handles a ListTransactions request, covering the coordinators on this node.
 pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest) -> Response {
     let mut response = ListTransactionsResponse::default();
-    let is_known = |name: &&StrBytes| State::from_name(name).is_some() || PASSING_STATES.contains(&&***name);
+    let is_known =
+        |name: &&StrBytes| State::from_name(name).is_some() || TRANSIENT_STATES.contains(&&***name);
     response.unknown_state_filters =
         request.state_filters.iter().filter(|name| !is_known(name)).cloned().collect();
     let states: Vec<State> = request.state_filters.iter().filter_map(|name| State::from_name(name)).collect();
@@ -91,7 +92,7 @@ pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest)
         duration_ms: request.duration_filter,
     };
     let chooses_none = states.is_empty() && !request.state_filters.is_empty();
-    let request = TransactionRequest { id: "".into(), question: TransactionQuestion::List(filter) };
+    let request = TransactionRequest { id: "".into(), question: TransactionOperation::List(filter) };
     let ask = |shard| context.router.ask(shard, Question::TransactionAll(Box::new(request.clone()))).1;
     let answers: Vec<_> = context.router.shards().map(ask).collect();
     let mut views = Vec::new();
@@ -102,8 +103,8 @@ pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest)
         };
         for part in parts {
             match part {
-                TransactionAnswer::Listed(listed) => views.extend(listed),
-                TransactionAnswer::Refused(error) => response.error_code = error.code(),
+                TransactionResponse::Listed(listed) => views.extend(listed),
+                TransactionResponse::Refused(error) => response.error_code = error.code(),
                 _ => {}
             }
         }

@@ -29,7 +29,7 @@ use crate::security::verifiers::Known;
 const FAILURE_DELAY_MS: u64 = 100;
 
 /// Reason for closing a connection whose client would be authorized with ACLs that may be stale.
-pub const TURNED_AWAY: &str = "this node may have missed changes to the client's permissions";
+pub const STALE_ACLS_REASON: &str = "this node may have missed changes to the client's permissions";
 
 /// First SaslAuthenticate version that returns the session lifetime.
 const LIFETIME_FROM: i16 = 1;
@@ -47,7 +47,7 @@ pub fn take(
     let key = request_frame.first_chunk::<2>().map(|key| i16::from_be_bytes(*key));
     match connection.client.admit(key, &snapshot.security, wall_ms()) {
         Admission::Serve if is_turned_away(context, connection) => {
-            return Ok(Started::Ended(Outcome::Refuse(TURNED_AWAY)));
+            return Ok(Started::Ended(Outcome::Refuse(STALE_ACLS_REASON)));
         }
         Admission::Serve | Admission::Versions => return Err(request_frame),
         Admission::Close(why) => return Ok(refuse(context, connection, &why)),

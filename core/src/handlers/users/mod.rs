@@ -111,7 +111,7 @@ async fn alter(
     context: &Rc<HandlerContext>,
     request: &AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let (changes, mut results) = sort_out(request);
+    let (changes, mut results) = validate_changes(request);
     if !changes.is_empty() {
         let users: BTreeSet<String> = changes.iter().map(|change| change.key.user.clone()).collect();
         let refuse = |code: ResponseError, why: &str| {
@@ -129,7 +129,7 @@ async fn alter(
 
 /// Splits a request into valid changes and error results. If any change for a user is invalid, all changes
 /// for that user are rejected.
-fn sort_out(request: &AlterUserScramCredentialsRequest) -> (Vec<PasswordChange>, Vec<UserResult>) {
+fn validate_changes(request: &AlterUserScramCredentialsRequest) -> (Vec<PasswordChange>, Vec<UserResult>) {
     let deletions =
         request.deletions.iter().map(|row| (&row.name, key(&row.name, row.mechanism).map(|key| (key, None))));
     let upsertions = request.upsertions.iter().map(|row| {
@@ -226,7 +226,7 @@ mod tests {
     ) -> (Vec<String>, Vec<(String, i16)>) {
         let request =
             AlterUserScramCredentialsRequest::default().with_deletions(deletions).with_upsertions(upsertions);
-        let (changes, refused) = sort_out(&request);
+        let (changes, refused) = validate_changes(&request);
         let changes = changes.into_iter().map(|change| {
             let sign = if change.credential.is_some() { '+' } else { '-' };
             format!("{sign}{} {}", change.key.user, change.key.mechanism.name())
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn forwarded_change_does_not_contain_the_salted_password() {
         let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![set("a", 1, 4096)]);
-        let (changes, _) = sort_out(&request);
+        let (changes, _) = validate_changes(&request);
         let forwarded = serde_json::to_string(&changes).unwrap();
         let stored = Credential::of_salted_password(Mechanism::ScramSha256, b"salt".to_vec(), 4096, &[7; 32]);
         let stored = serde_json::to_string(&stored.unwrap()).unwrap();
@@ -266,7 +266,7 @@ mod tests {
             |changes: &[PasswordChange]| changes[0].credential.as_ref().unwrap().as_decoy().secret.to_vec();
         assert_ne!(
             secret(&changes),
-            secret(&sort_out(&request).0),
+            secret(&validate_changes(&request).0),
             "the decoy secret must not be derived from the password"
         );
         assert!(forwarded.contains("stored_key") && !forwarded.contains("BwcHBwcH"), "{forwarded}");

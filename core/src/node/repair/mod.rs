@@ -34,7 +34,7 @@ use chronik_wal::identity::{Identity, IdentityError, identity_path, shard_of};
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FileStore, FilesError, PartitionIdentity, PartitionLog, Salvaged};
 use chronik_wal::recovery::{EntryReader, Recovered, RecoveredGroup, recover};
-use chronik_wal::reshard::{Mended, ReshardError, finish_switch, mend};
+use chronik_wal::reshard::{RepairedGroup, ReshardError, finish_switch, mend};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
 use chronik_wal::write_cache::{cache_path, recover_with_cache};
@@ -168,7 +168,7 @@ struct Repair<'a> {
     store: FileStore,
     shards: Vec<(Recovered, WalConfig)>,
     report: Report,
-    mended: BTreeMap<RaftGroupId, Mended>,
+    mended: BTreeMap<RaftGroupId, RepairedGroup>,
     /// Partition files that must be synced before a checkpoint refers to them.
     files: Vec<(PartitionIdentity, Salvaged)>,
     /// A corrupt partition that has other replicas.
@@ -298,7 +298,7 @@ impl<'a> Repair<'a> {
             reason,
         });
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
-        let mended = Mended { state: prefix.state, flushed, entries: prefix.entries };
+        let mended = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
         self.mended.insert(name.group, mended);
         self.files.extend(prefix.files.map(|files| (name, files)));
     }

@@ -14,7 +14,7 @@ use super::{Repair, RepairError};
 
 /// Amount by which the term is raised when WAL writes are lost. The lost writes may have recorded higher
 /// terms, because each start of the node causes one election.
-pub(super) const TERM_LEAP: u64 = 1_000;
+pub(super) const TERM_INCREASE: u64 = 1_000;
 
 /// The valid prefix of one Raft group's log.
 pub(super) struct Prefix {
@@ -124,7 +124,7 @@ impl Repair<'_> {
             let mut all = look(SalvageTo::End)?;
             let end = all.end.unwrap_or_default();
             if end.index >= checkpoint.unwrap_or_default().index
-                && fits_wal(name.group, &end, located, reader)
+                && agrees_with_wal(name.group, &end, located, reader)
             {
                 // Invalid data beyond the checkpoint is an interrupted write, not corruption.
                 all.damage = None;
@@ -147,7 +147,7 @@ impl Prefix {
 
     /// Computes the Raft state with which the group continues.
     fn finish(&mut self, in_wal: bool) {
-        let leap = if in_wal { TERM_LEAP } else { 1 };
+        let leap = if in_wal { TERM_INCREASE } else { 1 };
         let term = Term(self.known_term.0 + leap);
         self.state.hard = HardState { term, vote: PeerId(0), commit: self.last };
         self.state.configuration_index = self.state.configuration_index.min(self.last);
@@ -162,7 +162,7 @@ impl Prefix {
 }
 
 /// Returns whether files that extend beyond their checkpoint agree with the WAL's copies of the same entries.
-fn fits_wal(
+fn agrees_with_wal(
     group: RaftGroupId,
     end: &FlushPoint,
     located: &BTreeMap<RaftIndex, EntryLocation>,

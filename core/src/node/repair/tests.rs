@@ -12,9 +12,9 @@ use chronik_wal::shard_wal::{ShardWal, shard_directory, slot_path, write_turn_bl
 use chronik_wal::types::{KafkaOffset, Term};
 use uuid::Uuid;
 
-use super::prefix::TERM_LEAP;
+use super::prefix::TERM_INCREASE;
 use super::*;
-use crate::metadata::command::{self, Command, PartitionPlacement, Replica};
+use crate::metadata::command::{self, Command, PartitionAssignment, Replica};
 
 pub(super) const DATA: &str = "/data";
 pub(super) const NODE: NodeId = NodeId(1);
@@ -83,7 +83,7 @@ fn node_with(count: u64) -> SimDisk {
     let mut wal = ShardWal::open(&disk, wal_config(), &mut Recovered::nothing()).unwrap();
     let (first_group, first_peer) = MetadataState::default().next_ids();
     assert_eq!(first_group, GROUPS[0]);
-    let placed = |group: RaftGroupId| PartitionPlacement {
+    let placed = |group: RaftGroupId| PartitionAssignment {
         group,
         replicas: vec![Replica { node: NODE, peer: PeerId(first_peer.0 + group.0 - first_group.0) }],
         first_leader: Some(NODE),
@@ -167,7 +167,7 @@ fn partition_keeps_the_entries_before_the_corruption() {
     let mended = &after.groups[&GROUPS[0]];
     assert_eq!(mended.entries.len(), 5, "the term's initial empty entry and four batches must survive");
     let hard = mended.state.as_ref().unwrap().hard;
-    assert_eq!((hard.term, hard.commit), (Term(3 + TERM_LEAP), RaftIndex(5)));
+    assert_eq!((hard.term, hard.commit), (Term(3 + TERM_INCREASE), RaftIndex(5)));
     assert_eq!(after.groups[&GROUPS[1]].entries.len(), 10, "the other partition is unchanged");
     assert_eq!(run(&disk, true).unwrap(), Report::default());
 }

@@ -40,7 +40,7 @@ use chronik_net::peer::{
 };
 use chronik_net::rt::clock;
 use chronik_net::rt::mailbox::{Full, Receiver, Sender};
-use chronik_net::rt::seldom::Seldom;
+use chronik_net::rt::rate_limit::LogRateLimit;
 use chronik_wal::types::{NodeId, PeerId, ShardId};
 use uuid::Uuid;
 
@@ -48,7 +48,7 @@ use self::members::Addresses;
 use crate::config::endpoint::Endpoint;
 use crate::config::timing::RaftTiming;
 use crate::metadata::snapshot::Snapshot;
-use crate::runtime::pump::Mail;
+use crate::runtime::pump::MailboxItem;
 use crate::runtime::router::{Inbound, Router};
 use crate::shard::Event;
 use crate::shard::message::{Message, PeerMessage, PeerOut};
@@ -56,7 +56,7 @@ use crate::shard::report::{IncomingReport, LinkReport};
 
 thread_local! {
     /// Rate limit for each shard's warnings about full send queues.
-    static QUEUE_FULL: Seldom = Seldom::default();
+    static QUEUE_FULL: LogRateLimit = LogRateLimit::default();
 }
 
 /// A notification for the main thread of a running node.
@@ -170,7 +170,7 @@ pub struct Peers {
     outgoing: RefCell<BTreeMap<NodeId, Outgoing>>,
     incoming: RefCell<Option<Rc<IncomingLinks<Sink>>>>,
     /// The mailboxes of all shards, used to move incoming connections between shards.
-    mailboxes: RefCell<Vec<Sender<Mail>>>,
+    mailboxes: RefCell<Vec<Sender<MailboxItem>>>,
     addresses: RefCell<Addresses>,
     /// The time at which an established connection last went down, by node.
     went_ms: RefCell<BTreeMap<NodeId, u64>>,
@@ -221,7 +221,7 @@ impl Peers {
     }
 
     /// Enables moving each incoming connection to the shard that its frames are addressed to.
-    pub fn move_links_by(&self, mailboxes: &[Sender<Mail>]) {
+    pub fn move_links_by(&self, mailboxes: &[Sender<MailboxItem>]) {
         *self.mailboxes.borrow_mut() = mailboxes.to_vec();
     }
 
@@ -258,7 +258,7 @@ impl Peers {
                     NotSentReason::Invalid(error) => {
                         tracing::error!(node = node.0, %error, "dropped a message that is too large for the peer connection");
                     }
-                    NotSentReason::Full if QUEUE_FULL.with(Seldom::is_due) => {
+                    NotSentReason::Full if QUEUE_FULL.with(LogRateLimit::is_due) => {
                         tracing::warn!(
                             node = node.0,
                             "the send queue to a node is full; messages are dropped and sent again"
@@ -353,7 +353,7 @@ impl Peers {
         let events = move |event| {
             let Some(peers) = peers.upgrade() else { return };
             if matches!(event, LinkEvent::Down { .. }) {
-                peers.not_there(node);
+                peers.forget_advertised_address(node);
                 if told.get() == Told::Up {
                     peers.went_ms.borrow_mut().insert(node, clock::monotonic_ms());
                 }
@@ -410,7 +410,7 @@ impl Peers {
     }
 
     /// Forgets the address that a node advertised, because the node is not reachable there.
-    fn not_there(&self, node: NodeId) {
+    fn forget_advertised_address(&self, node: NodeId) {
         if let Some(network) = &self.network
             && self.addresses.borrow_mut().forget_address(node)
         {
@@ -487,8 +487,8 @@ impl FrameSink for Sink {
         let Some(target) = target.filter(|target| *target != usize::from(peers.shard.0)) else {
             return Err(link);
         };
-        match mailboxes[target].try_send(Mail::Link(link)) {
-            Err(Full(Mail::Link(link))) => Err(link),
+        match mailboxes[target].try_send(MailboxItem::Link(link)) {
+            Err(Full(MailboxItem::Link(link))) => Err(link),
             _ => Ok(()),
         }
     }

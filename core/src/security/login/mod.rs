@@ -89,7 +89,7 @@ pub struct Client {
     gate: Option<Arc<Gate>>,
     identity: Option<Arc<Identity>>,
     state: State,
-    has_asked_versions: bool,
+    has_requested_versions: bool,
     /// Unix time of the last successful authentication.
     known_at_ms: u64,
     /// The version of the security state that the client's credential was last checked against.
@@ -105,7 +105,7 @@ impl Client {
             gate,
             identity: (!asks).then(Identity::anonymous),
             state: State::Rest,
-            has_asked_versions: false,
+            has_requested_versions: false,
             known_at_ms: 0,
             seen_changes: 0,
         }
@@ -159,7 +159,7 @@ impl Client {
                 _ => Admission::Close("the client sent another request during authentication"),
             },
             (_, None) => match api {
-                Some(ApiKey::ApiVersions) if !self.has_asked_versions => Admission::Versions,
+                Some(ApiKey::ApiVersions) if !self.has_requested_versions => Admission::Versions,
                 Some(ApiKey::SaslHandshake) if self.has_sasl() => Admission::Handshake,
                 _ => Admission::Close("the client sent a request before authenticating"),
             },
@@ -182,7 +182,7 @@ impl Client {
 
     /// Records that ApiVersions was answered successfully.
     pub fn told_versions(&mut self) {
-        self.has_asked_versions = true;
+        self.has_requested_versions = true;
     }
 
     /// Processes a SaslHandshake. Returns the error code and the listener's mechanisms. After an error, the

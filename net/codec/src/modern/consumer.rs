@@ -29,7 +29,7 @@ flexible! {
     }
 
     /// The response to ConsumerGroupHeartbeat and ShareGroupHeartbeat.
-    struct HeartbeatAnswer {
+    struct GroupHeartbeatResponse {
         throttle_time_ms: i32,
         fault: Fault,
         member_id: Option<Name>,

@@ -12,7 +12,7 @@ pub use consumer::*;
 pub use share::*;
 pub use streams::*;
 
-use super::{ApiKey, Fault, OPERATIONS_NOT_ASKED, Reader, Wire, WireError, Writer};
+use super::{AUTHORIZED_OPERATIONS_OMITTED, ApiKey, Fault, Reader, Wire, WireError, Writer};
 
 /// The name of a group, member or topic.
 pub type Name = std::sync::Arc<str>;
@@ -90,13 +90,13 @@ macro_rules! messages {
 }
 
 messages! {
-    ConsumerGroupHeartbeat(ConsumerHeartbeat, HeartbeatAnswer),
+    ConsumerGroupHeartbeat(ConsumerHeartbeat, GroupHeartbeatResponse),
     ConsumerGroupDescribe(DescribeGroups, Described<DescribedGroup<ConsumerMember>>),
-    ShareGroupHeartbeat(ShareHeartbeat, HeartbeatAnswer),
+    ShareGroupHeartbeat(ShareHeartbeat, GroupHeartbeatResponse),
     ShareGroupDescribe(DescribeGroups, Described<DescribedGroup<ShareMember>>),
-    ShareFetch(ShareFetch, ShareFetchAnswer),
-    ShareAcknowledge(ShareAcknowledge, ShareAcknowledgeAnswer),
-    StreamsGroupHeartbeat(StreamsHeartbeat, StreamsAnswer),
+    ShareFetch(ShareFetch, ShareFetchResponse),
+    ShareAcknowledge(ShareAcknowledge, ShareAcknowledgeResponse),
+    StreamsGroupHeartbeat(StreamsHeartbeat, StreamsHeartbeatResponse),
     StreamsGroupDescribe(DescribeGroups, Described<DescribedStreamsGroup>),
     DescribeShareGroupOffsets(DescribeShareOffsets, Described<GroupStarts>),
     AlterShareGroupOffsets(AlterShareOffsets, ChangedOffsets<TopicRows<AlteredStart>>),
@@ -175,13 +175,13 @@ impl ModernResponse {
                 Described::from_iter(groups.into_iter().map(|group_id| whole!($row, group_id $(, $field)*)))
             };
         }
-        let authorized_operations = OPERATIONS_NOT_ASKED;
+        let authorized_operations = AUTHORIZED_OPERATIONS_OMITTED;
         match self {
-            Self::ConsumerGroupHeartbeat(_) => Self::ConsumerGroupHeartbeat(whole!(HeartbeatAnswer)),
-            Self::ShareGroupHeartbeat(_) => Self::ShareGroupHeartbeat(whole!(HeartbeatAnswer)),
-            Self::StreamsGroupHeartbeat(_) => Self::StreamsGroupHeartbeat(whole!(StreamsAnswer)),
-            Self::ShareFetch(_) => Self::ShareFetch(whole!(ShareFetchAnswer)),
-            Self::ShareAcknowledge(_) => Self::ShareAcknowledge(whole!(ShareAcknowledgeAnswer)),
+            Self::ConsumerGroupHeartbeat(_) => Self::ConsumerGroupHeartbeat(whole!(GroupHeartbeatResponse)),
+            Self::ShareGroupHeartbeat(_) => Self::ShareGroupHeartbeat(whole!(GroupHeartbeatResponse)),
+            Self::StreamsGroupHeartbeat(_) => Self::StreamsGroupHeartbeat(whole!(StreamsHeartbeatResponse)),
+            Self::ShareFetch(_) => Self::ShareFetch(whole!(ShareFetchResponse)),
+            Self::ShareAcknowledge(_) => Self::ShareAcknowledge(whole!(ShareAcknowledgeResponse)),
             Self::AlterShareGroupOffsets(_) => Self::AlterShareGroupOffsets(whole!(ChangedOffsets)),
             Self::DeleteShareGroupOffsets(_) => Self::DeleteShareGroupOffsets(whole!(ChangedOffsets)),
             Self::ConsumerGroupDescribe(_) => {

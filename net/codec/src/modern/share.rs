@@ -72,7 +72,7 @@ flexible! {
     }
 
     /// The ShareFetch response.
-    struct ShareFetchAnswer {
+    struct ShareFetchResponse {
         throttle_time_ms: i32,
         fault: Fault,
         lock_timeout_ms: i32,
@@ -98,7 +98,7 @@ flexible! {
     }
 
     /// The ShareAcknowledge response.
-    struct ShareAcknowledgeAnswer {
+    struct ShareAcknowledgeResponse {
         throttle_time_ms: i32,
         fault: Fault,
         lock_timeout_ms: i32 [since 2],
@@ -129,11 +129,11 @@ flexible! {
 
     /// DescribeShareGroupOffsets.
     struct DescribeShareOffsets {
-        groups: Vec<AskedStarts>,
+        groups: Vec<DescribeShareOffsetsGroup>,
     }
 
     /// A group in a DescribeShareGroupOffsets request. A null topic list selects all of the group's topics.
-    struct AskedStarts {
+    struct DescribeShareOffsetsGroup {
         group_id: Name,
         topics: Option<Vec<Partitions<Name>>>,
     }

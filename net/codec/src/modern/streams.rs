@@ -83,7 +83,7 @@ flexible! {
     }
 
     /// The StreamsGroupHeartbeat response.
-    struct StreamsAnswer {
+    struct StreamsHeartbeatResponse {
         throttle_time_ms: i32,
         fault: Fault,
         member_id: Name,

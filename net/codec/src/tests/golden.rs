@@ -146,7 +146,7 @@ fn metadata_response(version: i16) -> MetadataResponse {
         topic_id: since(10, version, ID, Uuid::nil()),
         is_internal: version >= 1,
         partitions: vec![partition],
-        authorized_operations: since(8, version, 255, OPERATIONS_NOT_ASKED),
+        authorized_operations: since(8, version, 255, AUTHORIZED_OPERATIONS_OMITTED),
     };
     let rack = since(1, version, Some(text("r")), None);
     let has_operations = (8..=10).contains(&version);
@@ -159,7 +159,7 @@ fn metadata_response(version: i16) -> MetadataResponse {
         cluster_id: since(2, version, Some(text("cid")), None),
         controller_id: since(1, version, 1, -1),
         topics: vec![topic],
-        cluster_operations: if has_operations { 127 } else { OPERATIONS_NOT_ASKED },
+        cluster_operations: if has_operations { 127 } else { AUTHORIZED_OPERATIONS_OMITTED },
         error: since(13, version, ErrorCode::RebootstrapRequired, ErrorCode::None),
     }
 }

@@ -76,7 +76,7 @@ fn any_topic(version: i16) -> impl Strategy<Value = TopicListing> {
             topic_id: if version >= 10 { topic_id } else { Uuid::nil() },
             is_internal: is_internal && version >= 1,
             partitions,
-            authorized_operations: if version >= 8 { operations } else { OPERATIONS_NOT_ASKED },
+            authorized_operations: if version >= 8 { operations } else { AUTHORIZED_OPERATIONS_OMITTED },
         },
     )
 }
@@ -102,7 +102,11 @@ fn any_response() -> impl Strategy<Value = (i16, MetadataResponse)> {
                     cluster_id: cluster_id.filter(|_| version >= 2),
                     controller_id: if version >= 1 { numbers.1 } else { -1 },
                     topics: lists.1,
-                    cluster_operations: if has_operations { numbers.2 } else { OPERATIONS_NOT_ASKED },
+                    cluster_operations: if has_operations {
+                        numbers.2
+                    } else {
+                        AUTHORIZED_OPERATIONS_OMITTED
+                    },
                     error: if version >= 13 { error } else { ErrorCode::None },
                 };
                 (version, response)
@@ -312,7 +316,7 @@ fn null_topic_name_before_version_12_is_an_encode_error() {
         topic_id: Uuid::from_u128(5),
         is_internal: false,
         partitions: Vec::new(),
-        authorized_operations: OPERATIONS_NOT_ASKED,
+        authorized_operations: AUTHORIZED_OPERATIONS_OMITTED,
     };
     let response = MetadataResponse {
         throttle_time_ms: 0,
@@ -320,7 +324,7 @@ fn null_topic_name_before_version_12_is_an_encode_error() {
         cluster_id: None,
         controller_id: -1,
         topics: vec![topic],
-        cluster_operations: OPERATIONS_NOT_ASKED,
+        cluster_operations: AUTHORIZED_OPERATIONS_OMITTED,
         error: ErrorCode::None,
     };
     assert_eq!(write(&header(ApiKey::Metadata, 11), &response), Err(EncodeError::UnexpectedNull));

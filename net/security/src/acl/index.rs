@@ -135,7 +135,7 @@ impl Rules {
     pub(super) fn concerning(&self, user: &str, from: IpAddr) -> impl Iterator<Item = &Rule> {
         let begin = self.users.partition_point(|rule| rule.user() < Some(user));
         let own = self.users[begin..].iter().take_while(move |rule| rule.user() == Some(user));
-        own.chain(&self.everybody).filter(move |rule| rule.holds_from(from))
+        own.chain(&self.everybody).filter(move |rule| rule.applies_from(from))
     }
 }
 
@@ -171,7 +171,7 @@ impl Rule {
         self.binding.principal.strip_prefix(USER_PREFIX)
     }
 
-    fn holds_from(&self, from: IpAddr) -> bool {
+    fn applies_from(&self, from: IpAddr) -> bool {
         match self.hosts {
             Hosts::Every => true,
             Hosts::One(address) => address == from,

@@ -55,7 +55,7 @@ impl Counters {
         if rates.by_entity.len() >= RATES_FEW && now_ms >= rates.swept_at_ms.saturating_add(SWEEP_EVERY_MS) {
             rates.swept_at_ms = now_ms;
             // Keep counters with outstanding usage, or a client could avoid throttling by reconnecting.
-            rates.by_entity.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.owes_nothing(now_ms));
+            rates.by_entity.retain(|_, rate| Arc::strong_count(rate) > 1 || !rate.has_zero_balance(now_ms));
         }
         let new = || Arc::new(Rate::new(key));
         match rates.by_entity.len() < RATES_MAX {

@@ -56,7 +56,7 @@ impl Entity {
             *part = Some(match name {
                 None => Name::Default,
                 Some("") => return Err(format!("Empty {kind} not supported")),
-                Some(name) if kind == "ip" => Name::Of(one_spelling(name)),
+                Some(name) if kind == "ip" => Name::Of(canonical_ip(name)),
                 Some(name) => Name::Of(name.to_owned()),
             });
         }
@@ -82,7 +82,7 @@ impl Entity {
 
 /// Normalizes an IP address. Addresses are compared as text, and an IPv6 address has many spellings. Text
 /// that is not an address is returned unchanged.
-pub(super) fn one_spelling(ip: &str) -> String {
+pub(super) fn canonical_ip(ip: &str) -> String {
     ip.parse::<IpAddr>().map_or_else(|_| ip.to_owned(), |ip| ip.to_canonical().to_string())
 }
 

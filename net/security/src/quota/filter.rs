@@ -1,6 +1,6 @@
 //! The filter of a DescribeClientQuotas request.
 
-use super::entity::one_spelling;
+use super::entity::canonical_ip;
 use super::{Entity, Name};
 
 /// The condition on one part of an entity.
@@ -58,7 +58,7 @@ impl Filter {
                 return invalid(format!("Entity type {kind} cannot appear more than once in the filter"));
             }
             *part = Some(match (how, name) {
-                (0, Some(name)) if kind == "ip" => Match::Exact(one_spelling(name)),
+                (0, Some(name)) if kind == "ip" => Match::Exact(canonical_ip(name)),
                 (0, Some(name)) => Match::Exact(name.to_owned()),
                 (1, None) => Match::Default,
                 (2, None) => Match::Any,

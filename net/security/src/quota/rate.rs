@@ -43,7 +43,7 @@ pub struct Rate {
     /// The amount drained per millisecond, as the bits of an `f64`. It comes from the most recently used
     /// limit.
     pays: AtomicU64,
-    paid_until_ms: AtomicU64,
+    drained_until_ms: AtomicU64,
 }
 
 impl Rate {
@@ -55,7 +55,7 @@ impl Rate {
             owed: AtomicU64::new(0),
             latest: AtomicU64::new(0),
             pays: AtomicU64::new(f64::INFINITY.to_bits()),
-            paid_until_ms: AtomicU64::new(0),
+            drained_until_ms: AtomicU64::new(0),
         }
     }
 
@@ -104,14 +104,14 @@ impl Rate {
     }
 
     /// Returns whether the balance is zero, which makes this equivalent to a new rate.
-    pub(super) fn owes_nothing(&self, now_ms: u64) -> bool {
+    pub(super) fn has_zero_balance(&self, now_ms: u64) -> bool {
         self.pay(now_ms);
         self.owed.load(Ordering::Relaxed) == 0
     }
 
     /// Drains the balance for the time since the last call. Each millisecond is drained by only one caller.
     fn pay(&self, now_ms: u64) {
-        let passed_ms = now_ms.saturating_sub(self.paid_until_ms.fetch_max(now_ms, Ordering::Relaxed));
+        let passed_ms = now_ms.saturating_sub(self.drained_until_ms.fetch_max(now_ms, Ordering::Relaxed));
         if passed_ms > 0 {
             let paid = f64::from_bits(self.pays.load(Ordering::Relaxed)) * passed_ms as f64;
             change(&self.owed, |owed| owed.saturating_sub(paid as u64));
@@ -200,8 +200,8 @@ mod tests {
             assert_eq!(rate.throttle_ms(LIMIT as f64, now), 2000);
             assert_eq!(rate.throttle_ms(LIMIT as f64, now + 1500), 500);
         }
-        assert!(!rate.owes_nothing(1_000_002_999));
-        assert!(rate.owes_nothing(1_000_003_000));
+        assert!(!rate.has_zero_balance(1_000_002_999));
+        assert!(rate.has_zero_balance(1_000_003_000));
     }
 
     #[test]

@@ -155,8 +155,8 @@ impl Keys {
         let key = match set.as_ref().map(|set| set.find(header.kid.as_deref(), algorithm)) {
             Some(Found::Key(key)) => key,
             Some(Found::OtherAlgorithm) => return Err(TokenError::Algorithm),
-            Some(Found::Nothing) => return Err(self.ask_for_keys(TokenError::UnknownKey)),
-            None => return Err(self.ask_for_keys(TokenError::NoKeys)),
+            Some(Found::Nothing) => return Err(self.request_key_refresh(TokenError::UnknownKey)),
+            None => return Err(self.request_key_refresh(TokenError::NoKeys)),
         };
         match crypto::verify(signature, message.as_bytes(), key, algorithm) {
             Ok(true) => self.check_claims(&part(claims)?, now_ms),
@@ -166,7 +166,7 @@ impl Keys {
 
     /// Requests an early key refresh. The refresh thread rate-limits these, because unauthenticated clients
     /// can trigger them.
-    fn ask_for_keys(&self, error: TokenError) -> TokenError {
+    fn request_key_refresh(&self, error: TokenError) -> TokenError {
         if !self.shared.is_wanted.swap(true, Ordering::Relaxed) {
             self.keeper.unpark();
         }

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use super::oauthbearer::{self, UNDERSTOOD};
+use super::oauthbearer::{self, ERROR_ACKNOWLEDGEMENT};
 use super::{Mechanism, hash, scram};
 
 /// The iteration counts that a server may demand. Fewer would let a fake server guess the password easily;
@@ -110,7 +110,7 @@ impl ClientExchange {
             (State::Begin, Mechanism::Plain) => Ok(None),
             (State::Begin, Mechanism::OauthBearer) if answer.is_empty() => Ok(None),
             // The token is invalid. After this acknowledgement, the server sends its error message.
-            (State::Begin, Mechanism::OauthBearer) => Ok(Some(UNDERSTOOD.to_vec())),
+            (State::Begin, Mechanism::OauthBearer) => Ok(Some(ERROR_ACKNOWLEDGEMENT.to_vec())),
             (State::Begin, _) => self.prove(answer).map(Some),
             (State::Proved(signature), _) => {
                 let given = scram::server_final(answer).map_err(ClientError::Malformed)?;

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const REDIRECTS_MAX: usize = 3;
 
 /// Locations of the system CA bundle on Debian and Alpine, Fedora, SUSE, and others.
-const SYSTEM_AUTHORITIES: [&str; 4] = [
+const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -155,7 +155,7 @@ fn agent(authorities: &[Certificate<'static>], proxy: Option<Proxy>) -> Agent {
 fn authorities(trusted: Option<&Path>) -> Result<Vec<Certificate<'static>>, ReadError> {
     let system = std::env::var_os("SSL_CERT_FILE")
         .map(PathBuf::from)
-        .or_else(|| SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).find(|path| path.exists()));
+        .or_else(|| SYSTEM_CA_BUNDLES.into_iter().map(PathBuf::from).find(|path| path.exists()));
     let mut authorities = Vec::new();
     for path in system.as_deref().into_iter().chain(trusted) {
         let failed = |error| ReadError::Authorities(path.into(), error);

@@ -16,7 +16,7 @@ use super::jwks::{KeySet, SetError};
 
 /// Minimum interval between refreshes triggered by tokens with unknown keys, which limits the load that
 /// clients can put on the provider.
-const HURRIED_MS: u64 = 10_000;
+const EARLY_REFRESH_INTERVAL_MS: u64 = 10_000;
 
 /// Retry interval after a failed refresh.
 const RETRY_MS: u64 = 60_000;
@@ -47,7 +47,7 @@ impl Schedule {
 
     /// Returns the time until the next refresh; 0 means refresh now.
     fn wait_ms(&self, now_ms: u64, is_wanted: bool) -> u64 {
-        let hurried_ms = self.last_ms.map_or(0, |last_ms| last_ms.saturating_add(HURRIED_MS));
+        let hurried_ms = self.last_ms.map_or(0, |last_ms| last_ms.saturating_add(EARLY_REFRESH_INTERVAL_MS));
         let next_ms = if is_wanted { self.next_ms.min(hurried_ms) } else { self.next_ms };
         next_ms.saturating_sub(now_ms)
     }
@@ -160,11 +160,20 @@ mod tests {
 
         for number in 0..1000 {
             shared.is_wanted.store(true, Ordering::Relaxed);
-            assert_eq!((keeper.turn(&shared, 5 + number), count.get()), (HURRIED_MS - number, 1));
+            assert_eq!(
+                (keeper.turn(&shared, 5 + number), count.get()),
+                (EARLY_REFRESH_INTERVAL_MS - number, 1)
+            );
         }
-        assert_eq!((keeper.turn(&shared, 5 + HURRIED_MS), count.get()), (HOUR_MS, 2));
-        assert_eq!((keeper.turn(&shared, 5 + 2 * HURRIED_MS), count.get()), (HOUR_MS - HURRIED_MS, 2));
-        assert_eq!((keeper.turn(&shared, 5 + HURRIED_MS + HOUR_MS), count.get()), (HOUR_MS, 3));
+        assert_eq!((keeper.turn(&shared, 5 + EARLY_REFRESH_INTERVAL_MS), count.get()), (HOUR_MS, 2));
+        assert_eq!(
+            (keeper.turn(&shared, 5 + 2 * EARLY_REFRESH_INTERVAL_MS), count.get()),
+            (HOUR_MS - EARLY_REFRESH_INTERVAL_MS, 2)
+        );
+        assert_eq!(
+            (keeper.turn(&shared, 5 + EARLY_REFRESH_INTERVAL_MS + HOUR_MS), count.get()),
+            (HOUR_MS, 3)
+        );
     }
 
     #[test]

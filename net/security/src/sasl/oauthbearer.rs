@@ -7,11 +7,11 @@ use super::scram::{self, Fault};
 const SEPARATOR: char = '\u{1}';
 
 /// The server's response to an invalid token. The exchange fails only after the client has replied with
-/// [`UNDERSTOOD`].
+/// [`ERROR_ACKNOWLEDGEMENT`].
 pub const INVALID_TOKEN: &[u8] = br#"{"status":"invalid_token"}"#;
 
 /// The client's reply to [`INVALID_TOKEN`].
-pub const UNDERSTOOD: &[u8] = &[1];
+pub const ERROR_ACKNOWLEDGEMENT: &[u8] = &[1];
 
 /// The contents of the client's first message.
 pub struct Presented<'a> {
@@ -21,7 +21,7 @@ pub struct Presented<'a> {
 
 /// Reads the message.
 pub fn presented(message: &[u8]) -> Result<Presented<'_>, Fault> {
-    let scram::Headed { act_as, rest, .. } = scram::headed(message)?;
+    let scram::SplitMessage { act_as, rest, .. } = scram::headed(message)?;
     let pairs = rest.strip_prefix(SEPARATOR).ok_or("nothing follows its header")?;
     let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or("it is not terminated")?;
     let mut token = None;

@@ -91,13 +91,13 @@ impl PasswordCheck {
 /// The hash also covers the stored credential, so changing a password invalidates its cache entry.
 pub struct PasswordCache {
     key: hmac::Key,
-    halves: Mutex<Halves>,
+    halves: Mutex<Generations>,
 }
 
 /// Two generations of entries. When the young generation is full, it replaces the old one, whose entries are
 /// dropped.
 #[derive(Default)]
-struct Halves {
+struct Generations {
     young: HashSet<Tag>,
     old: HashSet<Tag>,
 }

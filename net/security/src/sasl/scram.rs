@@ -11,7 +11,7 @@ pub type Fault = &'static str;
 
 /// The header that SCRAM and OAUTHBEARER begin with, and what follows it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Headed<'a> {
+pub struct SplitMessage<'a> {
     /// The header as sent, with both commas. SCRAM's final client message repeats it.
     pub header: &'a str,
     /// The authorization identity: the user that the client wants to act as.
@@ -20,7 +20,7 @@ pub struct Headed<'a> {
 }
 
 /// Splits the header off a first message.
-pub fn headed(message: &[u8]) -> Result<Headed<'_>, Fault> {
+pub fn headed(message: &[u8]) -> Result<SplitMessage<'_>, Fault> {
     let message = ascii(message)?;
     let after_flag = message.strip_prefix("n,").ok_or("it does not begin with \"n,\"")?;
     let (act_as, rest) = after_flag.split_once(',').ok_or("its header is not terminated")?;
@@ -29,7 +29,7 @@ pub fn headed(message: &[u8]) -> Result<Headed<'_>, Fault> {
         text => Some(name(text.strip_prefix("a=").ok_or("its header has an unknown field")?)?),
     };
     let header = message.strip_suffix(rest).unwrap_or(message);
-    Ok(Headed { header, act_as, rest })
+    Ok(SplitMessage { header, act_as, rest })
 }
 
 /// The client's first message, without the header.

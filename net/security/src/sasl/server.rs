@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use super::credential::{Credential, ITERATIONS};
-use super::oauthbearer::{self, INVALID_TOKEN, UNDERSTOOD};
+use super::oauthbearer::{self, ERROR_ACKNOWLEDGEMENT, INVALID_TOKEN};
 use super::plain::{self, PasswordCheck};
 use super::{Mechanism, bearer, hash, scram};
 
@@ -189,7 +189,7 @@ impl Exchange {
             (State::Begin, Mechanism::OauthBearer) => self.check_token(token, verifiers, now_ms),
             (State::Begin, _) => self.challenge(token, verifiers, now_ms),
             (State::Proof(expected), mechanism) => expected.check(mechanism, token),
-            (State::Told(error), _) if token == UNDERSTOOD => Err(Refusal::Token(error)),
+            (State::Told(error), _) if token == ERROR_ACKNOWLEDGEMENT => Err(Refusal::Token(error)),
             (State::Told(_), _) => Err(Refusal::Malformed("it does not acknowledge the error")),
             (State::Over, _) => Err(Refusal::Over),
         };
@@ -213,7 +213,8 @@ impl Exchange {
 
     /// Processes SCRAM's first message, and responds with the salt, the iteration count and both nonces.
     fn challenge(&mut self, token: &[u8], verifiers: &dyn Verifiers, now_ms: u64) -> Result<Step, Refusal> {
-        let scram::Headed { header, act_as, rest } = scram::headed(token).map_err(Refusal::Malformed)?;
+        let scram::SplitMessage { header, act_as, rest } =
+            scram::headed(token).map_err(Refusal::Malformed)?;
         let first = scram::client_first(rest).map_err(Refusal::Malformed)?;
         let name = first.user;
         if act_as.is_some_and(|act_as| act_as != name) {

@@ -9,7 +9,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The certificate fields that this crate uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct CertificateFields {
     /// Start of the validity period, in Unix seconds.
     pub starts_at_s: i64,
     /// End of the validity period, in Unix seconds.
@@ -73,7 +73,7 @@ impl Name {
     }
 }
 
-impl Facts {
+impl CertificateFields {
     /// Parses a certificate. Returns `None` if it is malformed.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;

@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::time::ASN1Time;
 
 use super::algorithms::{PssKey, is_certificate_of};
-use super::certificate::Facts;
+use super::certificate::CertificateFields;
 use super::error::TlsError;
 use super::pem;
 use super::rejection::{ISSUE_COMMAND, Problem, Rejection};
@@ -21,7 +21,7 @@ use super::trust::{Role, Trust};
 pub(super) struct Identity {
     pub resolver: Arc<SingleCertAndKey>,
     pub chain: Vec<CertificateDer<'static>>,
-    pub facts: Facts,
+    pub facts: CertificateFields,
 }
 
 impl Identity {
@@ -34,7 +34,7 @@ impl Identity {
         now: UnixTime,
     ) -> Result<Self, TlsError> {
         let chain = pem::certificates(certificate, certificate_bytes)?;
-        let leaf = chain.first().and_then(Facts::of).ok_or_else(|| {
+        let leaf = chain.first().and_then(CertificateFields::of).ok_or_else(|| {
             TlsError::new(certificate.display(), "holds no certificate", "write one into it, as PEM")
         })?;
         let private = pem::key(key, key_bytes)?;
@@ -110,7 +110,7 @@ fn fits(
     }
 }
 
-fn is_valid_at(path: &Path, leaf: &Facts, now: UnixTime) -> Result<(), TlsError> {
+fn is_valid_at(path: &Path, leaf: &CertificateFields, now: UnixTime) -> Result<(), TlsError> {
     let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if leaf.expires_at_s < now_s {
         let wrong = format!("the certificate has expired on {}", date(leaf.expires_at_s));
@@ -128,7 +128,7 @@ fn date(at_s: i64) -> String {
 }
 
 /// Builds the error that explains why peers would reject this node's own certificate.
-pub(super) fn unfit(path: &Path, leaf: &Facts, rejection: &Rejection) -> TlsError {
+pub(super) fn unfit(path: &Path, leaf: &CertificateFields, rejection: &Rejection) -> TlsError {
     let place = path.display();
     match &rejection.problem {
         Problem::UnknownIssuer(_) => TlsError::new(

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::by_name::cover;
-use super::certificate::{Facts, Name};
+use super::certificate::{CertificateFields, Name};
 use super::error::TlsError;
 use super::files::Files;
 use super::identity::{Identity, shake_hands, unfit};
@@ -113,6 +113,6 @@ pub(super) fn from_contents(
 /// name.
 #[must_use]
 pub fn is_for_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    Facts::of(certificate)
+    CertificateFields::of(certificate)
         .is_some_and(|facts| cover(&facts.names.iter().map(Name::to_string).collect::<Vec<_>>(), host))
 }

@@ -11,7 +11,7 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
-use super::certificate::{Facts, Name};
+use super::certificate::{CertificateFields, Name};
 use super::error::TlsError;
 
 const DAY_S: u64 = 24 * 60 * 60;
@@ -71,7 +71,7 @@ impl Authority {
         };
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
             .map_err(|_| unusable("holds no PEM certificate"))?;
-        let facts = Facts::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
+        let facts = CertificateFields::of(&certificate).ok_or_else(|| unusable("cannot be parsed"))?;
         if !facts.is_ca {
             return Err(unusable("is not a CA and cannot sign certificates"));
         }
@@ -226,7 +226,10 @@ mod tests {
         let authority = Authority::new("Test CA", 10).unwrap();
         let issued = authority.client("alice", 10_000).unwrap();
         let leaf = CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
-        assert_eq!(Facts::of(&leaf).unwrap().expires_at_s, i64::try_from(authority.expires_at_s).unwrap());
+        assert_eq!(
+            CertificateFields::of(&leaf).unwrap().expires_at_s,
+            i64::try_from(authority.expires_at_s).unwrap()
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@ use x509_parser::der_parser::asn1_rs::{Any, Tag};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
-use super::certificate::Facts;
+use super::certificate::CertificateFields;
 use super::error::TlsError;
 pub use super::rules::MappingRules;
 use crate::principal::Principal;
@@ -37,7 +37,7 @@ pub fn subject_name(certificate: &CertificateDer<'_>) -> Result<String, TlsError
 /// check expiry for a resumed session, so the caller must.
 #[must_use]
 pub fn expires_at_s(certificate: &CertificateDer<'_>) -> Option<i64> {
-    Facts::of(certificate).map(|facts| facts.expires_at_s)
+    CertificateFields::of(certificate).map(|facts| facts.expires_at_s)
 }
 
 /// Returns a client's principal from its certificate chain, leaf first. A client without a certificate is

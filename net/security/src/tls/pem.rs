@@ -11,7 +11,7 @@ use chronik_text::path::expand_home;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-use super::certificate::Facts;
+use super::certificate::CertificateFields;
 use super::error::TlsError;
 use super::files::Files;
 
@@ -96,8 +96,8 @@ fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
 /// process is not root, because that is the only way for Kubernetes to give secrets to an unprivileged
 /// process.
 fn is_open_to_others(mode: u32, owner: u32, us: Option<u32>) -> bool {
-    let by_roots_grace = owner == 0 && us.is_some_and(|us| us != 0);
-    let refused = if by_roots_grace { 0o037 } else { 0o077 };
+    let is_shared_by_root = owner == 0 && us.is_some_and(|us| us != 0);
+    let refused = if is_shared_by_root { 0o037 } else { 0o077 };
     mode & refused != 0
 }
 
@@ -110,7 +110,7 @@ fn own_user() -> Option<u32> {
 pub(super) fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found: Vec<CertificateDer<'static>> = all(path, bytes, "a certificate")?;
     for (index, certificate) in found.iter().enumerate() {
-        if Facts::of(certificate).is_none() {
+        if CertificateFields::of(certificate).is_none() {
             let which = format!("certificate {} in it cannot be parsed", index + 1);
             return Err(TlsError::new(path.display(), which, "have it issued again"));
         }
@@ -133,22 +133,23 @@ pub(super) fn key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, T
         let remedy = format!("remove the password: openssl pkey -in {} -out NEW_FILE", path.display());
         return Err(TlsError::new(path.display(), "the private key has a password", remedy));
     }
-    PrivateKeyDer::from_pem_slice(bytes).map_err(|error| no_use(path, bytes, "a private key", &error))
+    PrivateKeyDer::from_pem_slice(bytes)
+        .map_err(|error| wrong_contents_error(path, bytes, "a private key", &error))
 }
 
 fn all<T: PemObject>(path: &Path, bytes: &[u8], wanted: &str) -> Result<Vec<T>, TlsError> {
     let found = T::pem_slice_iter(bytes)
         .collect::<Result<Vec<T>, pem::Error>>()
-        .map_err(|error| no_use(path, bytes, wanted, &error))?;
+        .map_err(|error| wrong_contents_error(path, bytes, wanted, &error))?;
     if found.is_empty() {
-        return Err(no_use(path, bytes, wanted, &pem::Error::NoItemsFound));
+        return Err(wrong_contents_error(path, bytes, wanted, &pem::Error::NoItemsFound));
     }
     Ok(found)
 }
 
 /// Builds the error for a file that lacks the wanted item, describing what it contains instead. Only PEM
 /// labels are quoted, never contents, which may be a key.
-fn no_use(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Error) -> TlsError {
+fn wrong_contents_error(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Error) -> TlsError {
     let place = path.display();
     if bytes.iter().all(u8::is_ascii_whitespace) {
         return TlsError::new(place, "is empty", format!("write {wanted} into it, as PEM"));

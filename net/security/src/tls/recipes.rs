@@ -69,7 +69,7 @@ fn peer(chain: &str) -> (Arc<ClientConfig>, Arc<ServerConfig>) {
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Verifier::of_ourselves(&provider))
+        .with_custom_certificate_verifier(Verifier::for_self_test(&provider))
         .with_client_cert_resolver(Arc::clone(&resolver) as _);
     let listening = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

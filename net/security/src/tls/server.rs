@@ -84,12 +84,12 @@ pub(super) fn from_contents(
             files.certificate.display()
         ));
     }
-    warnings.extend(try_out(&identity, &provider, &versions)?);
+    warnings.extend(self_test(&identity, &provider, &versions)?);
     let mut identities = vec![identity];
     for (path, bytes) in files.by_name.iter().zip(&contents.by_name) {
         let other = Identity::load((path, bytes), (path, bytes), &provider, now)?;
         warnings.extend(other.check_chain(path, roots, now)?);
-        warnings.extend(try_out(&other, &provider, &versions)?);
+        warnings.extend(self_test(&other, &provider, &versions)?);
         identities.push(other);
     }
     let verifier = verifier(settings.client_auth, trust.as_ref(), &provider)?;
@@ -153,7 +153,7 @@ fn verifier(
 
 /// Performs a test handshake in each TLS version. Returns a warning for each version in which the key matches
 /// no cipher suite, or an error if no version works.
-fn try_out(
+fn self_test(
     identity: &Identity,
     provider: &Arc<CryptoProvider>,
     versions: &[&'static SupportedProtocolVersion],
@@ -165,7 +165,7 @@ fn try_out(
             .with_protocol_versions(&[version])
             .map_err(|error| TlsError::new("ssl.cipher.suites", error, "remove this setting"))?
             .dangerous()
-            .with_custom_certificate_verifier(Verifier::of_ourselves(provider))
+            .with_custom_certificate_verifier(Verifier::for_self_test(provider))
             .with_no_client_auth();
         let host = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
         if let Err(error) = shake_hands(Arc::new(client), Arc::clone(&server), host) {

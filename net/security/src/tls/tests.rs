@@ -165,7 +165,7 @@ fn a_bad_certificate_ends_the_handshake_in_both_modes() {
                     .with_safe_default_protocol_versions()
                     .unwrap()
                     .dangerous()
-                    .with_custom_certificate_verifier(super::verifier::Verifier::of_ourselves(
+                    .with_custom_certificate_verifier(super::verifier::Verifier::for_self_test(
                         &rustls::crypto::aws_lc_rs::default_provider(),
                     ))
                     .with_client_auth_cert(

@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::algorithms::HandshakeSignatures;
 use super::by_name::cover;
-use super::certificate::{Facts, Name};
+use super::certificate::{CertificateFields, Name};
 use super::rejection::ISSUE_COMMAND;
 use super::trust::{Role, Trust};
 
@@ -65,7 +65,7 @@ impl Verifier {
 
     /// Creates a verifier that checks only that the server has its certificate's key, for testing this node's
     /// own identity.
-    pub fn of_ourselves(provider: &CryptoProvider) -> Arc<Self> {
+    pub fn for_self_test(provider: &CryptoProvider) -> Arc<Self> {
         Arc::new(Self::new(provider))
     }
 
@@ -111,7 +111,7 @@ impl Verifier {
         host: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let facts = Facts::of(leaf).ok_or(CertificateError::BadEncoding)?;
+        let facts = CertificateFields::of(leaf).ok_or(CertificateError::BadEncoding)?;
         let has_dns_name = facts.names.iter().any(|name| matches!(name, Name::Dns(_)));
         let counts = self.host_check == HostCheck::OrCommonName
             && !has_dns_name

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::rt::executor::yield_now;
-use crate::rt::transport::BYTES_PER_TURN;
+use crate::rt::transport::BYTES_PER_YIELD;
 
 const TOTAL_BYTES: usize = 64 << 20;
 
@@ -31,7 +31,7 @@ fn other_tasks_run_while_frames_of_any_length_pour_in() {
         // A task yields only after the receive that reaches its limit, and the order of the two tasks may
         // change.
         assert!(
-            longest < 4 * BYTES_PER_TURN,
+            longest < 4 * BYTES_PER_YIELD,
             "{longest} bytes were received without yielding, in frames of {length} bytes"
         );
     }

@@ -8,7 +8,7 @@
 //!   frames ═════════════════════▶  (keepalives both ways, a refusal at any time)
 //! ```
 //!
-//! Handshake messages (`Greeting`) are sent in control frames, whose layout never changes. A later version
+//! Handshake messages (`HandshakeMessage`) are sent in control frames, whose layout never changes. A later version
 //! may only append fields to a handshake message.
 //!
 //! Layout of a handshake, little-endian: versions min u16, max u16; shard count u16; source shard u16; node
@@ -48,7 +48,7 @@ pub(super) const KIND_PROBE: u8 = 244;
 
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
-struct GreetingBytes {
+struct HandshakeBytes {
     version_min: U16,
     version_max: U16,
     shard_count: U16,
@@ -60,10 +60,10 @@ struct GreetingBytes {
     cluster: [u8; CLUSTER_ID_BYTES_MAX],
 }
 
-const _: () = assert!(size_of::<GreetingBytes>() == 72);
+const _: () = assert!(size_of::<HandshakeBytes>() == 72);
 const _: () = assert!(PIECES_FROM <= VERSION_MAX);
 const _: () = assert!(2 + REFUSAL_TEXT_BYTES_MAX + 4 <= CONTROL_BODY_BYTES_MAX);
-const _: () = assert!(size_of::<GreetingBytes>() + 2 + ADDRESS_BYTES_MAX + 4 <= CONTROL_BODY_BYTES_MAX);
+const _: () = assert!(size_of::<HandshakeBytes>() + 2 + ADDRESS_BYTES_MAX + 4 <= CONTROL_BODY_BYTES_MAX);
 
 /// The id of a cluster: 1 to 32 printable ASCII characters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,7 +104,7 @@ impl fmt::Debug for ClusterId {
 
 /// The handshake message in which a node describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Greeting {
+pub struct HandshakeMessage {
     /// Oldest and newest protocol version that it supports.
     pub versions: (u16, u16),
     /// Its node id.
@@ -153,7 +153,7 @@ pub struct Members {
 
 impl Members {
     /// Returns the host that the peer's certificate must be valid for, if the node is known.
-    pub(super) fn expected_host(&self, theirs: &Greeting) -> Option<Arc<str>> {
+    pub(super) fn expected_host(&self, theirs: &HandshakeMessage) -> Option<Arc<str>> {
         let is_registered = self.nodes.get(&theirs.node) == Some(&Some(theirs.directory));
         let moved =
             self.configured.get(&theirs.node).filter(|address| theirs.address.as_ref() == Some(address));
@@ -241,9 +241,9 @@ impl Refusal {
     }
 }
 
-impl Greeting {
+impl HandshakeMessage {
     pub(super) fn to_frame(&self, kind: u8) -> Frame {
-        let bytes = GreetingBytes {
+        let bytes = HandshakeBytes {
             version_min: self.versions.0.into(),
             version_max: self.versions.1.into(),
             shard_count: self.shard_count.into(),
@@ -256,7 +256,7 @@ impl Greeting {
         };
         let address = self.address.as_deref().unwrap_or_default().as_bytes();
         assert!(address.len() <= ADDRESS_BYTES_MAX, "an address is checked when the node starts");
-        let mut body = BytesMut::with_capacity(size_of::<GreetingBytes>() + 2 + address.len());
+        let mut body = BytesMut::with_capacity(size_of::<HandshakeBytes>() + 2 + address.len());
         body.extend_from_slice(bytes.as_bytes());
         // The length is at most ADDRESS_BYTES_MAX, so the cast is lossless.
         body.extend_from_slice(&(address.len() as u16).to_le_bytes());
@@ -269,7 +269,7 @@ impl Greeting {
         let malformed =
             |what: &str| Refusal::new(RefusalCode::Malformed, format!("malformed handshake: {what}"));
         let body = frame.parts.first().map_or(&[][..], |part| part);
-        let Ok((bytes, rest)) = GreetingBytes::ref_from_prefix(body) else {
+        let Ok((bytes, rest)) = HandshakeBytes::ref_from_prefix(body) else {
             return Err(malformed("too short"));
         };
         let cluster = if bytes.cluster == [0; CLUSTER_ID_BYTES_MAX] {
@@ -329,10 +329,10 @@ pub fn is_address(text: &str) -> bool {
 /// # Errors
 /// The refusal to send and to log.
 pub fn judge(
-    ours: &Greeting,
+    ours: &HandshakeMessage,
     members: &Members,
     dialled: Option<i32>,
-    theirs: &Greeting,
+    theirs: &HandshakeMessage,
 ) -> Result<u16, Refusal> {
     let refuse = |code, text| Err(Refusal::new(code, text));
     let (us, them) = (ours.node, theirs.node);
@@ -403,6 +403,10 @@ pub fn judge(
         _ => Ok(version),
     }
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::HandshakeMessage as Greeting;
 
 #[cfg(test)]
 mod tests;

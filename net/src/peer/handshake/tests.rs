@@ -4,8 +4,8 @@ use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-fn greeting(node: i32) -> Greeting {
-    Greeting {
+fn greeting(node: i32) -> HandshakeMessage {
+    HandshakeMessage {
         versions: (1, 1),
         node,
         directory: Uuid::from_u128(node as u128),
@@ -23,7 +23,7 @@ fn members() -> Members {
     Members { nodes, removed: BTreeSet::from([Uuid::from_u128(4)]), ..Members::default() }
 }
 
-fn code(dialled: Option<i32>, theirs: &Greeting) -> Option<RefusalCode> {
+fn code(dialled: Option<i32>, theirs: &HandshakeMessage) -> Option<RefusalCode> {
     let refusal = judge(&greeting(1), &members(), dialled, theirs).err()?;
     assert!(!refusal.text.is_empty() && !refusal.text.contains('\n'));
     assert!(refusal.text.len() <= REFUSAL_TEXT_BYTES_MAX);
@@ -35,7 +35,7 @@ fn each_reason_for_a_refusal() {
     let two = greeting(2);
     assert_eq!(code(None, &two), None);
     assert_eq!(code(Some(2), &two), None);
-    let other = |change: fn(&mut Greeting)| {
+    let other = |change: fn(&mut HandshakeMessage)| {
         let mut theirs = greeting(2);
         change(&mut theirs);
         code(None, &theirs)
@@ -52,11 +52,12 @@ fn each_reason_for_a_refusal() {
     assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(9)), Some(RefusalCode::Directory));
     assert_eq!(other(|theirs| theirs.directory = Uuid::from_u128(1)), Some(RefusalCode::Directory));
     assert_eq!(code(None, &greeting(7)), Some(RefusalCode::Stranger));
-    let fresh = |node: i32| Greeting { cluster: None, directory: Uuid::from_u128(50), ..greeting(node) };
+    let fresh =
+        |node: i32| HandshakeMessage { cluster: None, directory: Uuid::from_u128(50), ..greeting(node) };
     assert_eq!(code(None, &fresh(7)), None, "a new node that wants to join is accepted");
     assert_eq!(code(None, &fresh(2)), None, "a known node with an empty disk may join again");
     let removed = greeting(4);
-    for theirs in [removed.clone(), Greeting { cluster: None, ..removed.clone() }] {
+    for theirs in [removed.clone(), HandshakeMessage { cluster: None, ..removed.clone() }] {
         assert_eq!(
             code(None, &theirs),
             Some(RefusalCode::Removed),
@@ -72,22 +73,23 @@ fn each_reason_for_a_refusal() {
 #[test]
 fn a_node_with_outdated_metadata_accepts_new_nodes_and_new_disks_of_its_cluster() {
     let outdated = Members { is_outdated: true, ..members() };
-    let code =
-        |theirs: Greeting| judge(&greeting(1), &outdated, None, &theirs).err().map(|refusal| refusal.code);
+    let code = |theirs: HandshakeMessage| {
+        judge(&greeting(1), &outdated, None, &theirs).err().map(|refusal| refusal.code)
+    };
     assert_eq!(code(greeting(7)), None);
-    assert_eq!(code(Greeting { directory: Uuid::from_u128(9), ..greeting(2) }), None);
+    assert_eq!(code(HandshakeMessage { directory: Uuid::from_u128(9), ..greeting(2) }), None);
     assert_eq!(code(greeting(4)), Some(RefusalCode::Removed));
     assert_eq!(
-        code(Greeting { cluster: ClusterId::new("other"), ..greeting(2) }),
+        code(HandshakeMessage { cluster: ClusterId::new("other"), ..greeting(2) }),
         Some(RefusalCode::Cluster)
     );
 }
 
 #[test]
 fn the_newest_common_version_is_chosen() {
-    let ours = Greeting { versions: (2, 5), ..greeting(1) };
+    let ours = HandshakeMessage { versions: (2, 5), ..greeting(1) };
     for (theirs, agreed) in [((1, 3), Some(3)), ((5, 9), Some(5)), ((1, 1), None), ((6, 9), None)] {
-        let theirs = Greeting { versions: theirs, ..greeting(2) };
+        let theirs = HandshakeMessage { versions: theirs, ..greeting(2) };
         assert_eq!(judge(&ours, &members(), None, &theirs).ok(), agreed);
     }
 }
@@ -103,7 +105,7 @@ fn golden_handshake() {
         + "344c3667336e5368542d654d43744b2d2d583836737700000000000000000000"
         + "1200686f7374322e6578616d706c653a35303031";
     assert_eq!((frame.kind, hex), (240, expected));
-    assert_eq!(Greeting::from_frame(&frame), Ok(greeting(2)));
+    assert_eq!(HandshakeMessage::from_frame(&frame), Ok(greeting(2)));
 }
 
 #[test]
@@ -111,19 +113,19 @@ fn truncated_or_invalid_handshakes_are_refused_and_extended_ones_accepted() {
     let body = greeting(2).to_frame(KIND_HELLO).parts[0].to_vec();
     let parse = |body: &[u8]| {
         let parts = vec![Bytes::copy_from_slice(body)];
-        Greeting::from_frame(&Frame { parts, ..Frame::new(KIND_HELLO, 0, 0) })
+        HandshakeMessage::from_frame(&Frame { parts, ..Frame::new(KIND_HELLO, 0, 0) })
     };
     for length in 0..body.len() {
         assert_eq!(parse(&body[..length]).unwrap_err().code, RefusalCode::Malformed);
     }
-    assert!(Greeting::from_frame(&Frame::new(KIND_HELLO, 0, 0)).is_err());
+    assert!(HandshakeMessage::from_frame(&Frame::new(KIND_HELLO, 0, 0)).is_err());
     let mut longer = body.clone();
     longer.extend_from_slice(b"of a later version");
     assert_eq!(parse(&longer), Ok(greeting(2)));
-    let nowhere = Greeting { address: None, ..greeting(2) };
+    let nowhere = HandshakeMessage { address: None, ..greeting(2) };
     assert_eq!(parse(&nowhere.to_frame(KIND_HELLO).parts[0]), Ok(nowhere));
     for address in ["no port", "host:", ":5001", "host:70000", "ho st:1", "host\n:1"] {
-        let mut body = body[..size_of::<GreetingBytes>()].to_vec();
+        let mut body = body[..size_of::<HandshakeBytes>()].to_vec();
         body.extend_from_slice(&(address.len() as u16).to_le_bytes());
         body.extend_from_slice(address.as_bytes());
         assert_eq!(parse(&body).unwrap_err().code, RefusalCode::Malformed, "{address:?}");
@@ -158,9 +160,9 @@ proptest! {
     #[test]
     fn any_body_decodes_to_a_handshake_or_a_refusal(body in prop::collection::vec(any::<u8>(), 0..200)) {
         let frame = Frame { parts: vec![body.into()], ..Frame::new(KIND_HELLO, 0, 0) };
-        if let Ok(greeting) = Greeting::from_frame(&frame) {
+        if let Ok(greeting) = HandshakeMessage::from_frame(&frame) {
             let _ = judge(&greeting, &Members::default(), None, &greeting);
-            prop_assert_eq!(Greeting::from_frame(&greeting.to_frame(KIND_HELLO)), Ok(greeting));
+            prop_assert_eq!(HandshakeMessage::from_frame(&greeting.to_frame(KIND_HELLO)), Ok(greeting));
         }
         let _ = Refusal::from_frame(&frame);
     }

@@ -142,7 +142,9 @@ fn moved_node_may_use_a_certificate_for_its_host_in_the_node_file() {
     members.nodes.insert(2, Some(identity(2).directory));
     members.configured.insert(2, "new.example:1".into());
     let expected = |directory, address: &str| {
-        members.expected_host(&Greeting { directory, address: Some(address.into()), ..greeting(2) }).unwrap()
+        members
+            .expected_host(&HandshakeMessage { directory, address: Some(address.into()), ..greeting(2) })
+            .unwrap()
     };
     assert_eq!(&*expected(identity(2).directory, "new.example:1"), "new.example");
     assert_eq!(&*expected(identity(2).directory, "other.example:1"), "two.example");
@@ -242,9 +244,10 @@ fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() 
     let authority = Authority::new();
     let security = LinkSecurity::new(LinkMode::Require, tls_of(&authority, 1), is_for_host);
     let shown = authority.identity(&["two.example", "::1"]).certificate;
-    let at = |address: &str| Greeting { address: Some(address.into()), ..greeting(2) };
-    let judge =
-        |theirs: &Greeting, known, dialled| security.judge(Some(&shown), theirs, known, dialled).is_ok();
+    let at = |address: &str| HandshakeMessage { address: Some(address.into()), ..greeting(2) };
+    let judge = |theirs: &HandshakeMessage, known, dialled| {
+        security.judge(Some(&shown), theirs, known, dialled).is_ok()
+    };
     assert!(judge(&at("elsewhere:1"), Some("two.example"), None));
     assert!(
         !judge(&at("two.example:1"), Some("elsewhere"), Some("two.example")),
@@ -263,10 +266,10 @@ fn certificate_is_checked_against_the_known_then_advertised_then_dialled_host() 
 fn new_nodes_may_join_only_from_allowed_hosts() {
     let may_join = |joining: &[&str], address: &str| {
         let joining: Vec<String> = joining.iter().map(ToString::to_string).collect();
-        let theirs = Greeting { address: Some(address.into()), ..greeting(99) };
+        let theirs = HandshakeMessage { address: Some(address.into()), ..greeting(99) };
         LinkSecurity::default()
             .with_joining(&joining)
-            .judge_newcomer(&theirs, ["one.example"].into_iter())
+            .check_new_node_host(&theirs, ["one.example"].into_iter())
             .is_ok()
     };
     assert!(may_join(&[], "one.example:2") && !may_join(&[], "app.example:1"));

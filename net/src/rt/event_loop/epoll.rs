@@ -129,7 +129,7 @@ impl Epoll {
     pub(super) fn enter(&mut self, wait: Wait, answers: &mut Vec<(u64, i32)>) -> io::Result<()> {
         let none = Timespec { tv_sec: 0, tv_nsec: 0 };
         let time = match wait {
-            Wait::NotEvenAsk => return Ok(()),
+            Wait::NoSyscall => return Ok(()),
             Wait::AtMost(time) if self.answered.is_empty() => {
                 time.map(|time| Timespec::try_from(time).unwrap_or(none))
             }

@@ -14,7 +14,7 @@ pub(super) enum Wait {
     /// Do not wait, because other work is ready. Pending operations are still submitted.
     Not,
     /// Do not wait and make no system call. Only take the completions that are already available.
-    NotEvenAsk,
+    NoSyscall,
     /// Wait for a completion, with an optional timeout.
     AtMost(Option<Duration>),
 }

@@ -46,17 +46,17 @@ use timers::Timers;
 use uring::Uring;
 
 /// Maximum number of tasks that run before the loop checks for I/O again.
-const TASKS_PER_PASS: usize = 64;
+const TASKS_PER_ITERATION: usize = 64;
 /// While tasks are ready, the loop may skip its system call. It still makes the call after this many
 /// iterations, to submit non-urgent operations.
-const PASSES_PER_CALL: u32 = 8;
+const ITERATIONS_PER_CALL: u32 = 8;
 /// Maximum time for which a busy loop skips its system call. Until the next call, the loop does not notice
 /// new data on a drained socket, and that data may be the followers' replies to their leader.
 const NS_PER_CALL: u64 = 1_000_000;
 /// Timeout of each wait for outstanding completions when the loop exits, and the maximum number of such
 /// waits.
-const LAST_ANSWERS_WAIT: Duration = Duration::from_millis(100);
-const LAST_ANSWERS_LOOKS: usize = 100;
+const EXIT_WAIT: Duration = Duration::from_millis(100);
+const EXIT_WAITS_MAX: usize = 100;
 
 /// The loop of one thread.
 pub(super) struct EventLoop {
@@ -137,10 +137,10 @@ impl Prepared {
         .detach();
         while !ended.get() {
             event_loop.look();
-            event_loop.tasks.run(TASKS_PER_PASS);
+            event_loop.tasks.run(TASKS_PER_ITERATION);
         }
         event_loop.tasks.drop_all();
-        event_loop.await_last_answers();
+        event_loop.await_outstanding_completions();
         CURRENT.set(None);
     }
 }
@@ -167,11 +167,11 @@ impl EventLoop {
         let now_ns = clock::monotonic_ns();
         let until_next = self.wake_due(now_ns);
         self.passes.set(self.passes.get() + 1);
-        let is_due = self.passes.get() >= PASSES_PER_CALL || now_ns - self.called_ns.get() >= NS_PER_CALL;
+        let is_due = self.passes.get() >= ITERATIONS_PER_CALL || now_ns - self.called_ns.get() >= NS_PER_CALL;
         let wait = match self.tasks.is_idle() {
             true => Wait::AtMost(until_next),
             false if self.is_urgent.get() || is_due => Wait::Not,
-            false => Wait::NotEvenAsk,
+            false => Wait::NoSyscall,
         };
         self.enter(wait);
     }
@@ -196,7 +196,7 @@ impl EventLoop {
         // This fails only if the ring is broken, in which case no socket or file operation could ever
         // complete.
         entered.expect("the shard's io_uring or epoll call failed");
-        if !matches!(wait, Wait::NotEvenAsk) {
+        if !matches!(wait, Wait::NoSyscall) {
             self.is_urgent.set(false);
             self.passes.set(0);
             self.called_ns.set(clock::monotonic_ns());
@@ -211,12 +211,12 @@ impl EventLoop {
     }
 
     /// Waits for the outstanding completions, so that the kernel does not access freed memory.
-    fn await_last_answers(&self) {
-        for _ in 0..LAST_ANSWERS_LOOKS {
+    fn await_outstanding_completions(&self) {
+        for _ in 0..EXIT_WAITS_MAX {
             if self.operations.borrow().is_empty() {
                 return;
             }
-            self.enter(Wait::AtMost(Some(LAST_ANSWERS_WAIT)));
+            self.enter(Wait::AtMost(Some(EXIT_WAIT)));
         }
         self.operations.borrow_mut().leak();
     }

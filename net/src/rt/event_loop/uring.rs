@@ -19,9 +19,9 @@ use super::operations::{OF_WRITE, Question};
 
 /// Size of the completion queue as a multiple of the submission queue size. It is larger because a shard
 /// waits for thousands of sockets at once. If it overflows, the kernel buffers the extra completions.
-const ANSWERS_FOR_EACH: usize = 8;
+const COMPLETION_QUEUE_FACTOR: usize = 8;
 /// Operation number of a cancellation request, whose completion is ignored.
-const TAKEN_BACK: u64 = u64::MAX;
+const CANCELLATION_NUMBER: u64 = u64::MAX;
 
 pub(super) struct Uring {
     ring: IoUring,
@@ -35,7 +35,7 @@ impl Uring {
     pub(super) fn new(depth: usize) -> io::Result<Self> {
         let size =
             |count: usize| u32::try_from(count).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL));
-        let answers = size(depth.saturating_mul(ANSWERS_FOR_EACH))?;
+        let answers = size(depth.saturating_mul(COMPLETION_QUEUE_FACTOR))?;
         let ring = IoUring::builder().dontfork().setup_cqsize(answers).build(size(depth)?)?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "this kernel's io_uring is too old"));
@@ -108,7 +108,7 @@ impl Uring {
 
     /// Cancels a readiness poll, which then completes immediately.
     pub(super) fn take_back(&mut self, number: u64) {
-        self.push(opcode::PollRemove::new(number).build().user_data(TAKEN_BACK));
+        self.push(opcode::PollRemove::new(number).build().user_data(CANCELLATION_NUMBER));
     }
 
     /// Submits the queued entries and appends the available completions to `completed`.
@@ -128,7 +128,7 @@ impl Uring {
                 self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&time))
             }
             Wait::Not => self.submit(unsent || overflown),
-            Wait::NotEvenAsk => Ok(0),
+            Wait::NoSyscall => Ok(0),
         };
         // Transient errors: timeout, signal or temporary lack of memory. Entries that were not consumed are
         // submitted by the next call.

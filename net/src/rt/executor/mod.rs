@@ -390,14 +390,14 @@ pub async fn yield_now() {
     if event_loop::is_current() {
         futures_lite::future::yield_now().await;
     } else {
-        glommio::spawn_local(until_reactor_has_looked()).await;
+        glommio::spawn_local(until_reactor_has_run()).await;
     }
 }
 
 /// Waits for a very short glommio timer. The timer must be pending at its first poll, but expired by the time
 /// the reactor runs, so that the reactor does not park. If the thread is so slow that the timer has already
 /// expired at its first poll, retries with a longer timer.
-async fn until_reactor_has_looked() {
+async fn until_reactor_has_run() {
     let (mut ahead, mut has_waited) = (Duration::from_micros(10), false);
     while !has_waited {
         let mut timer = std::pin::pin!(glommio::timer::Timer::new(ahead));

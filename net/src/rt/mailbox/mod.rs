@@ -59,7 +59,7 @@ struct Shared<T> {
     asleep: AtomicBool,
     /// Time at which the eventfd was last signalled, in monotonic nanoseconds. Used to measure wake-up
     /// latency.
-    rung_ns: AtomicU64,
+    signalled_ns: AtomicU64,
     bell: OwnedFd,
     closed: AtomicBool,
 }
@@ -73,7 +73,7 @@ impl<T> Shared<T> {
         // The sender's fence; see the module documentation.
         fence(Ordering::SeqCst);
         if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::AcqRel) {
-            self.rung_ns.store(clock::monotonic_ns(), Ordering::Release);
+            self.signalled_ns.store(clock::monotonic_ns(), Ordering::Release);
             // A write to an eventfd fails only when its count nears 2^64, and then it is already readable.
             let _ = rustix::io::write(&self.bell, &1u64.to_ne_bytes());
         }
@@ -90,7 +90,7 @@ pub fn mailbox<T: Send>(capacity: usize) -> std::io::Result<(Sender<T>, Unbound<
     let shared = Arc::new(Shared {
         queue: ArrayQueue::new(capacity.max(1)),
         asleep: AtomicBool::new(false),
-        rung_ns: AtomicU64::new(0),
+        signalled_ns: AtomicU64::new(0),
         bell,
         closed: AtomicBool::new(false),
     });
@@ -320,12 +320,12 @@ impl<T: Send> Receiver<T> {
             return;
         }
         // A count left over from before this sleep must not be mistaken for a late wake-up.
-        let rung_ns = self.inbox.shared.rung_ns.load(Ordering::Acquire).max(asleep_ns);
+        let signalled_ns = self.inbox.shared.signalled_ns.load(Ordering::Acquire).max(asleep_ns);
         let now_ns = clock::monotonic_ns();
-        let late_ns = now_ns.saturating_sub(rung_ns);
+        let late_ns = now_ns.saturating_sub(signalled_ns);
         self.stats.wakes.set(self.stats.wakes.get() + 1);
         self.stats.worst_wake_ns.set(self.stats.worst_wake_ns.get().max(late_ns));
-        safety::note_wake(rung_ns, now_ns);
+        safety::note_wake(signalled_ns, now_ns);
     }
 }
 

@@ -35,10 +35,10 @@ mod tls;
 /// Number of bytes to receive or encrypt before yielding to the shard's other tasks. Processing this many
 /// bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a busy
 /// machine.
-pub(crate) const BYTES_PER_TURN: usize = 1 << 20;
+pub(crate) const BYTES_PER_YIELD: usize = 1 << 20;
 /// Maximum number of bytes to encrypt per system call. It is small enough that the kernel is likely to accept
 /// all of them soon.
-const SEAL_BYTES_PER_CALL: usize = 256 << 10;
+const ENCRYPT_BYTES_PER_CALL: usize = 256 << 10;
 /// Number of consecutive receives without payload after which the task yields. A peer could otherwise
 /// monopolise the shard with endless key updates.
 const EMPTY_READS_MAX: usize = 16;
@@ -68,7 +68,7 @@ pub(crate) struct Transport {
 
 /// The TLS state of a connection that is moving to another shard.
 #[derive(Debug)]
-pub(crate) struct TlsParcel(Option<Box<Tls>>);
+pub(crate) struct MovedTls(Option<Box<Tls>>);
 
 impl Transport {
     /// Creates a plaintext transport.
@@ -101,7 +101,7 @@ impl Transport {
     }
 
     /// Recreates the transport of a connection that arrived from another shard.
-    pub(crate) fn resume(socket: Socket, parcel: TlsParcel) -> Self {
+    pub(crate) fn resume(socket: Socket, parcel: MovedTls) -> Self {
         Self { socket, tls: parcel.0.map(RefCell::new) }
     }
 
@@ -121,7 +121,7 @@ impl Transport {
     /// `Some` exactly once, after the handshake has completed.
     pub(crate) fn take_peer(&self) -> Option<Option<Vec<CertificateDer<'static>>>> {
         let mut tls = self.tls.as_ref()?.borrow_mut();
-        tls.take_news().then(|| tls.certificates())
+        tls.take_handshake_completed().then(|| tls.certificates())
     }
 
     /// On the client side, waits until the handshake has completed and data can be sent. The server side does
@@ -156,13 +156,13 @@ impl Transport {
         Poll::Pending
     }
 
-    /// Receives the available bytes directly into `space`, at most `BYTES_PER_TURN`. Returns `None` if
+    /// Receives the available bytes directly into `space`, at most `BYTES_PER_YIELD`. Returns `None` if
     /// nothing is available or the connection uses TLS, and 0 at end-of-file.
     pub(crate) fn receive_direct(&self, space: &mut [MaybeUninit<u8>]) -> io::Result<Option<usize>> {
         if self.tls.is_some() {
             return Ok(None);
         }
-        let length = space.len().min(BYTES_PER_TURN);
+        let length = space.len().min(BYTES_PER_YIELD);
         let space = &mut space[..length];
         match self.socket.with_descriptor(|descriptor| recv(descriptor, space, RecvFlags::DONTWAIT)) {
             Ok((_, count)) => Ok(Some(count)),
@@ -261,20 +261,20 @@ impl Transport {
                 // failed.
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            if taken >= BYTES_PER_TURN {
+            if taken >= BYTES_PER_YIELD {
                 return Ok((taken, Sent::Turn));
             }
-            taken += self.seal_and_send(&mut tls, queue)?;
+            taken += self.encrypt_and_send(&mut tls, queue)?;
         }
     }
 
     /// Encrypts the next part of the queue and sends it. Ciphertext that the socket does not accept is kept.
-    fn seal_and_send(&self, tls: &mut Tls, queue: &mut OutQueue) -> io::Result<usize> {
+    fn encrypt_and_send(&self, tls: &mut Tls, queue: &mut OutQueue) -> io::Result<usize> {
         with(&OUTGOING, |sealed: &mut Sealed| {
             sealed.clear();
             let mut taken = 0;
-            while taken < SEAL_BYTES_PER_CALL && !queue.is_empty() {
-                let count = queue.with_next(RECORD_BYTES, SEAL_BYTES_PER_CALL - taken, |payload| {
+            while taken < ENCRYPT_BYTES_PER_CALL && !queue.is_empty() {
+                let count = queue.with_next(RECORD_BYTES, ENCRYPT_BYTES_PER_CALL - taken, |payload| {
                     tls.seal(payload, sealed).map(|()| payload.len())
                 });
                 let count = count.map_err(|failure| io::Error::new(io::ErrorKind::InvalidData, failure))?;
@@ -305,8 +305,8 @@ impl Transport {
     }
 
     /// Whether there is currently nothing to read, not even end-of-file.
-    pub(crate) fn is_dry(&self) -> bool {
-        self.socket.is_dry()
+    pub(crate) fn has_nothing_to_read(&self) -> bool {
+        self.socket.has_nothing_to_read()
     }
 
     /// A descriptor of the same socket, for another shard.
@@ -315,12 +315,12 @@ impl Transport {
     }
 
     /// Takes the TLS state, to move it together with the duplicated descriptor.
-    pub(crate) fn take_security(&mut self) -> TlsParcel {
-        TlsParcel(self.tls.take().map(RefCell::into_inner))
+    pub(crate) fn take_security(&mut self) -> MovedTls {
+        MovedTls(self.tls.take().map(RefCell::into_inner))
     }
 
     /// Restores the TLS state if the other shard did not accept the connection.
-    pub(crate) fn keep_security(&mut self, parcel: TlsParcel) {
+    pub(crate) fn keep_security(&mut self, parcel: MovedTls) {
         self.tls = parcel.0.map(RefCell::new);
     }
 
@@ -332,7 +332,7 @@ impl Transport {
                 with(&OUTGOING, |sealed: &mut Sealed| {
                     sealed.clear();
                     // A failed connection cannot send close_notify, and does not need to.
-                    if tls.seal_end(sealed).is_ok() {
+                    if tls.encrypt_close_notify(sealed).is_ok() {
                         let _ = self.offer(sealed.bytes());
                     }
                 });

@@ -88,7 +88,7 @@ impl Pair {
             self.send();
             assert!(self.receive().unwrap().is_empty());
         }
-        assert!(self.ours.take_news() && !self.ours.take_news());
+        assert!(self.ours.take_handshake_completed() && !self.ours.take_handshake_completed());
     }
 
     fn seal(&mut self, payload: &[u8]) {
@@ -195,7 +195,7 @@ fn close_notify_ends_receiving_but_not_sending() {
         assert!(pair.ours.tail.is_empty());
         pair.say(b"an answer");
         let mut sealed = Sealed::default();
-        pair.ours.seal_end(&mut sealed).unwrap();
+        pair.ours.encrypt_close_notify(&mut sealed).unwrap();
         pair.ours.keep_unsent(sealed.bytes());
         pair.send();
         // An orderly close, not a truncation.
@@ -335,7 +335,7 @@ fn a_slow_reader_of_50_mib_costs_little_memory() {
         }
         assert_eq!(client.read(&mut buffer).unwrap(), 0, "the client must receive close_notify");
         let most = most_held.recv_timeout(PATIENCE).unwrap();
-        assert!(most > 0 && most <= SEAL_BYTES_PER_CALL + (32 << 10), "{most} bytes were held");
+        assert!(most > 0 && most <= ENCRYPT_BYTES_PER_CALL + (32 << 10), "{most} bytes were held");
         shards.join();
     }
 }

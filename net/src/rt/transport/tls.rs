@@ -148,7 +148,7 @@ impl Tls {
     }
 
     /// Returns true exactly once, after the handshake has completed.
-    pub(super) fn take_news(&mut self) -> bool {
+    pub(super) fn take_handshake_completed(&mut self) -> bool {
         std::mem::take(&mut self.is_news)
     }
 
@@ -216,7 +216,7 @@ impl Tls {
     ///
     /// # Errors
     /// See [`Self::seal`].
-    pub(super) fn seal_end(&mut self, out: &mut Sealed) -> Result<(), TlsFailure> {
+    pub(super) fn encrypt_close_notify(&mut self, out: &mut Sealed) -> Result<(), TlsFailure> {
         with_engine!(&mut self.side, engine => {
             encrypt(&mut **engine, &mut self.tail, out, |traffic, space| traffic.queue_close_notify(space))
         })

@@ -4,7 +4,7 @@ use chronik_wal::entry::EntryKind;
 use chronik_wal::types::{PeerId, RaftIndex};
 use raft::eraftpb::{Message, MessageType};
 
-use super::super::memory::SHORT;
+use super::super::memory::BACKPRESSURE;
 use super::super::*;
 use crate::test_replica::{GROUP, Replica, append, entry, message};
 use crate::test_support::batch_bytes;
@@ -48,7 +48,7 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     assert_eq!(replica.driver.taken_bytes() as u64, 2 * entry_bytes());
     assert!(replica.driver.awaits_turn() && replica.driver.is_short());
     let accepted = answers(&mut replica, 2).remove(0);
-    assert_eq!((accepted.index, accepted.reject, accepted.commit_term), (4, false, SHORT));
+    assert_eq!((accepted.index, accepted.reject, accepted.commit_term), (4, false, BACKPRESSURE));
     assert_eq!(replica.driver.taken_bytes(), 0);
     assert_eq!((replica.driver.tail_bytes() - before) as u64, 2 * entry_bytes());
     assert!(!replica.driver.awaits_turn());
@@ -59,9 +59,9 @@ fn follower_accepts_the_entries_that_fit_and_signals_backpressure() {
     follow(&mut replica, rest.clone(), NONE);
     assert_eq!((last(&replica), replica.driver.commit(GROUP)), (4, Some(RaftIndex(4))));
     let accepted = answers(&mut replica, 2).remove(0);
-    assert_eq!((accepted.index, accepted.reject, accepted.commit_term), (4, false, SHORT));
+    assert_eq!((accepted.index, accepted.reject, accepted.commit_term), (4, false, BACKPRESSURE));
     follow(&mut replica, message(MessageType::MsgHeartbeat, 3), NONE);
-    assert_eq!(answers(&mut replica, 2).remove(0).commit_term, SHORT);
+    assert_eq!(answers(&mut replica, 2).remove(0).commit_term, BACKPRESSURE);
 
     replica.driver.room_again();
     follow(&mut replica, message(MessageType::MsgHeartbeat, 3), NONE);
@@ -152,17 +152,17 @@ fn leader_sends_no_entries_to_a_follower_that_is_out_of_memory() {
     propose(&mut leader);
     propose(&mut leader);
     assert_eq!(sends(&mut leader, 3), 1);
-    leader.step(answer(MessageType::MsgAppendResponse, 2, SHORT)).unwrap();
+    leader.step(answer(MessageType::MsgAppendResponse, 2, BACKPRESSURE)).unwrap();
     assert_eq!(sends(&mut leader, 3), 0);
     for _ in 0..5 {
         propose(&mut leader);
         assert_eq!((sends(&mut leader, 3), leader.driver.commit(GROUP).unwrap().0), (0, 2));
-        leader.step(answer(MessageType::MsgHeartbeatResponse, 0, SHORT)).unwrap();
+        leader.step(answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
         assert_eq!(sends(&mut leader, 3), 0);
     }
     // The follower still counts towards quorum contact, like every member that responds.
     leader.driver.tick(1_000);
-    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, SHORT)).unwrap();
+    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
     assert!(leader.driver.has_quorum_contact(GROUP, 1_000));
     // Memory is available again, so all missing entries are sent at once.
     leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
@@ -184,14 +184,14 @@ fn entries_dropped_by_a_follower_are_sent_again() {
     leader.step(answer(MessageType::MsgAppendResponse, 1, 0)).unwrap();
     propose(&mut leader);
     assert_eq!(sends(&mut leader, 3), 1);
-    leader.step(answer(MessageType::MsgAppendResponse, 1, SHORT)).unwrap();
+    leader.step(answer(MessageType::MsgAppendResponse, 1, BACKPRESSURE)).unwrap();
     assert_eq!(sends(&mut leader, 3), 0);
     for _ in 0..3 {
         leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
         assert_eq!(sends(&mut leader, 3), 1);
     }
     // The backpressure flag has no effect if it comes from a non-member or from another term.
-    let mut stranger = answer(MessageType::MsgHeartbeatResponse, 0, SHORT);
+    let mut stranger = answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE);
     stranger.from = 7;
     assert!(leader.step(stranger).is_err());
 }

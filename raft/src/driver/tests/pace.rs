@@ -5,7 +5,7 @@ use chronik_wal::entry::EntryKind;
 use chronik_wal::types::PeerId;
 use raft::eraftpb::{Message, MessageType};
 
-use super::super::memory::SHORT;
+use super::super::memory::BACKPRESSURE;
 use super::super::*;
 use crate::test_replica::{GROUP, Replica, message};
 use crate::test_support::batch_bytes;
@@ -107,7 +107,7 @@ fn lost_appends_are_repeated_and_backpressure_suspends_feeding() {
         (10..30).contains(&heartbeats.count()),
         "an append may be in flight for longer than a heartbeat interval"
     );
-    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, SHORT)).unwrap();
+    leader.step(answer(MessageType::MsgHeartbeatResponse, 0, BACKPRESSURE)).unwrap();
     assert!(!leader.driver.is_hungry(GROUP, PACED));
     leader.step(answer(MessageType::MsgHeartbeatResponse, 0, 0)).unwrap();
     assert!(leader.driver.is_hungry(GROUP, PACED));
@@ -123,7 +123,7 @@ fn follower_holds_back_its_leader_and_signals_resumption_at_once() {
         said.map(|(to, message)| (to.0, message.term, message.commit_term)).collect::<Vec<_>>()
     };
     replica.step(message(MessageType::MsgHeartbeat, 3)).unwrap();
-    assert_eq!(answers(&mut replica), [(2, 3, SHORT)]);
+    assert_eq!(answers(&mut replica), [(2, 3, BACKPRESSURE)]);
     assert!(!replica.driver.is_short(), "the cause is not a lack of memory");
     replica.driver.hold_leader(GROUP, false);
     assert_eq!(answers(&mut replica), [(2, 3, 0)]);

@@ -30,7 +30,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub use error::{BatchError, RecordError};
 pub use produce::{
     ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_open, stamp_log_append_time,
-    store_max_timestamp, validate_closed, validate_produced,
+    store_max_timestamp, validate_produced, validate_trusting_header,
 };
 pub use produce::{leave_transaction, store_crc};
 
@@ -243,12 +243,12 @@ pub fn peek(bytes: &[u8]) -> Result<BatchInfo, BatchError> {
         base_sequence: header.base_sequence.get(),
         record_count: header.record_count.get(),
     };
-    check_sense(&info)?;
+    check_header_fields(&info)?;
     Ok(info)
 }
 
 /// Checks the conditions that keep the methods of [`BatchInfo`] from overflowing.
-fn check_sense(info: &BatchInfo) -> Result<(), BatchError> {
+fn check_header_fields(info: &BatchInfo) -> Result<(), BatchError> {
     if info.last_offset_delta < 0 {
         let value = i64::from(info.last_offset_delta);
         return Err(BatchError::field("last offset delta", value, "it may not be negative"));
@@ -340,3 +340,7 @@ impl<'a> Iterator for Batches<'a> {
         }
     }
 }
+
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::validate_trusting_header as validate_closed;

@@ -3,7 +3,7 @@
 //! Runs once per produced batch. The header and the CRC are always checked, and so are the records of an
 //! uncompressed batch. A compressed batch is not decompressed if its header alone shows that the topic
 //! accepts it ([`must_open`]). Such a batch is validated on the shard that owns the partition
-//! ([`validate_closed`]). Any other compressed batch is decompressed and fully read on a helper thread. This
+//! ([`validate_trusting_header`]). Any other compressed batch is decompressed and fully read on a helper thread. This
 //! is necessary because many clients write a max timestamp that does not match their records, and retention
 //! and timestamp searches rely on that field.
 //!
@@ -23,7 +23,7 @@ use super::{
     TRANSACTIONAL_BIT, TimestampType, peek,
 };
 use crate::compress::{Compression, DecompressCaps};
-use crate::records::{Records, glance};
+use crate::records::{Records, scan_records};
 use crate::types::{KafkaOffset, LeaderEpoch};
 
 /// Maximum number of record errors listed for one batch. The Java producer fails every record of the batch
@@ -32,7 +32,7 @@ pub const RECORD_ERRORS_MAX: usize = 100;
 
 /// Size above which a batch is validated on a helper thread, because the CRC alone would block the shard for
 /// too long.
-const ELSEWHERE_BYTES: usize = 4 << 20;
+const OFFLOAD_BYTES_MIN: usize = 4 << 20;
 
 /// A topic's requirements for a produced batch.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +75,7 @@ impl Default for ProduceLimits {
 #[must_use]
 pub fn must_open(batch: &[u8], limits: &ProduceLimits, header_is_right: bool) -> bool {
     let Ok(info) = peek(batch) else { return false };
-    if batch.len() > ELSEWHERE_BYTES {
+    if batch.len() > OFFLOAD_BYTES_MIN {
         return true;
     }
     if matches!(info.compression(), Ok(Compression::None) | Err(_)) {
@@ -105,7 +105,7 @@ pub fn must_open(batch: &[u8], limits: &ProduceLimits, header_is_right: bool) ->
 /// [`BatchError`]; its variants name the Kafka error codes.
 pub fn validate_produced(batch: &[u8], limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
     let info = check_header(batch, limits)?;
-    judge_records(batch, info, limits)
+    validate_records(batch, info, limits)
 }
 
 /// Like [`validate_produced`], but trusts the header of a compressed batch (see [`must_open`]). The records
@@ -113,10 +113,10 @@ pub fn validate_produced(batch: &[u8], limits: &ProduceLimits) -> Result<BatchIn
 ///
 /// # Errors
 /// Same as [`validate_produced`].
-pub fn validate_closed(batch: &[u8], limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
+pub fn validate_trusting_header(batch: &[u8], limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
     let info = check_header(batch, limits)?;
     if info.compression()? == Compression::None {
-        return judge_records(batch, info, limits);
+        return validate_records(batch, info, limits);
     }
     match timestamp_fault(info.max_timestamp, limits) {
         Some(reason) => Err(BatchError::InvalidTimestamp { reason, errors: Vec::new() }),
@@ -196,7 +196,7 @@ fn check_producers_header(info: &BatchInfo) -> Result<(), BatchError> {
 }
 
 /// Validates every record, and returns the header with the records' max timestamp.
-fn judge_records(batch: &[u8], info: BatchInfo, limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
+fn validate_records(batch: &[u8], info: BatchInfo, limits: &ProduceLimits) -> Result<BatchInfo, BatchError> {
     let mut judge = Judge::new(limits);
     if info.compression()? == Compression::None {
         for record in &Records::open(batch, &DecompressCaps::default())? {
@@ -204,7 +204,7 @@ fn judge_records(batch: &[u8], info: BatchInfo, limits: &ProduceLimits) -> Resul
             judge.see(record.offset_delta, record.timestamp, record.key.is_some())?;
         }
     } else {
-        glance(batch, |record| {
+        scan_records(batch, |record| {
             judge.see(record.offset_delta, record.timestamp, record.has_key).map(|()| None::<()>)
         })?;
     }

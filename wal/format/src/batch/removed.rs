@@ -110,7 +110,7 @@ pub fn without_records(batch: &[u8]) -> Bytes {
 /// # Panics
 /// If `batch` is shorter than a header.
 #[must_use]
-pub fn standing_for(batch: &[u8], entry_count: u64) -> Bytes {
+pub fn with_entry_count(batch: &[u8], entry_count: u64) -> Bytes {
     let mut header = header_of(batch);
     header.base_timestamp.set(entry_count.cast_signed());
     seal(header)
@@ -142,6 +142,10 @@ fn seal(header: BatchHeader) -> Bytes {
     batch.into()
 }
 
+// The former name, kept for existing callers.
+#[doc(hidden)]
+pub use self::with_entry_count as standing_for;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -157,7 +161,7 @@ mod tests {
         assert_eq!((info.leader_epoch, info.entry_count(), batch.len()), (LeaderEpoch(3), 1, HEADER_BYTES));
         assert_eq!(Records::open(&batch, &Default::default()).unwrap().iter().count(), 0);
 
-        let batch = standing_for(&batch, 5);
+        let batch = with_entry_count(&batch, 5);
         check_crc(&batch).unwrap();
         assert_eq!(peek(&batch).unwrap().entry_count(), 5);
         let batch = beginning_at(&batch, KafkaOffset(18));

@@ -164,10 +164,10 @@ fn timestamps_are_bounded_record_by_record() {
 fn trusted_header_timestamp_is_checked_against_the_bounds() {
     let batch = golden("lz4");
     let late = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 4, ..limits() };
-    let refused = validate_closed(&batch, &late).unwrap_err();
+    let refused = validate_trusting_header(&batch, &late).unwrap_err();
     assert_eq!((refused.kafka_code(), refused.record_errors().len()), (32, 0));
     let just = ProduceLimits { wall_ms: GOLDEN_MS - 3_600_000 + 5, ..limits() };
-    assert!(validate_closed(&batch, &just).is_ok());
+    assert!(validate_trusting_header(&batch, &just).is_ok());
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub use marker::Marker;
 pub use partitioner::partition_of_key;
 pub use recompress::recompress;
 pub use retain::{Retained, retain};
-pub use stream::{Glimpse, STREAMED_BYTES_MAX, find_timestamp, glance};
+pub use stream::{RecordSummary, STREAMED_BYTES_MAX, find_timestamp, scan_records};
 
 use crate::batch::{BatchError, BatchInfo, HEADER_BYTES, TimestampType, peek};
 use crate::compress::{Compression, DecompressCaps, decompress};
@@ -266,3 +266,7 @@ fn read_header<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], Option<&'a [u8]
     let key = reader.take(key_length)?;
     Some((key, reader.nullable_bytes()?))
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::{RecordSummary as Glimpse, scan_records as glance};

@@ -19,7 +19,7 @@ pub const STREAMED_BYTES_MAX: u64 = 2 << 30;
 
 /// The fields of a record that streaming reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Glimpse {
+pub struct RecordSummary {
     /// The record's offset.
     pub offset: KafkaOffset,
     /// The record's offset minus the batch's base offset.
@@ -36,9 +36,9 @@ pub struct Glimpse {
 /// # Errors
 /// Any error of [`peek`], a truncated batch, an unknown codec, a payload that is corrupt or decompresses to
 /// more than [`STREAMED_BYTES_MAX`], a malformed record, bytes after the last record, or an error from `see`.
-pub fn glance<B>(
+pub fn scan_records<B>(
     batch: &[u8],
-    mut see: impl FnMut(Glimpse) -> Result<Option<B>, BatchError>,
+    mut see: impl FnMut(RecordSummary) -> Result<Option<B>, BatchError>,
 ) -> Result<Option<B>, BatchError> {
     let info = peek(batch)?;
     let Some(payload) = batch.get(HEADER_BYTES..info.size_bytes) else {
@@ -73,13 +73,13 @@ pub fn glance<B>(
 /// `timestamp`.
 ///
 /// # Errors
-/// Same as [`glance`], for the records that had to be read.
+/// Same as [`scan_records`], for the records that had to be read.
 pub fn find_timestamp(
     batch: &[u8],
     timestamp: i64,
     from: KafkaOffset,
 ) -> Result<Option<(KafkaOffset, i64)>, BatchError> {
-    glance(batch, |record| {
+    scan_records(batch, |record| {
         let is_it = record.timestamp >= timestamp && record.offset >= from;
         Ok(is_it.then_some((record.offset, record.timestamp)))
     })
@@ -146,7 +146,7 @@ impl<'d> Source<'d> {
         Ok(self.filled == 0)
     }
 
-    fn record(&mut self, info: &BatchInfo, last_delta: i32) -> Result<Glimpse, Flaw> {
+    fn record(&mut self, info: &BatchInfo, last_delta: i32) -> Result<RecordSummary, Flaw> {
         // The length field is not counted in the record's length.
         self.left = usize::MAX;
         let length = self.varint("its length is truncated")?;
@@ -168,7 +168,7 @@ impl<'d> Source<'d> {
                 .ok_or(Flaw::Record("its timestamp overflows"))?,
         };
         let offset = info.base_offset.plus(i64::from(offset_delta));
-        Ok(Glimpse { offset, offset_delta, timestamp, has_key })
+        Ok(RecordSummary { offset, offset_delta, timestamp, has_key })
     }
 
     fn skip_headers(&mut self) -> Result<(), Flaw> {

@@ -294,7 +294,7 @@ proptest! {
             records.iter().map(seen).collect::<Result<Vec<_>, _>>()
         });
         let mut glimpses = Vec::new();
-        let streamed = glance(&batch, |record| {
+        let streamed = scan_records(&batch, |record| {
             glimpses.push((record.offset, record.timestamp, record.has_key));
             Ok(None::<()>)
         });

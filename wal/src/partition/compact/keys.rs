@@ -14,7 +14,7 @@ const NUMBERS: usize = 3;
 /// Size of one slot in bytes.
 pub(super) const KEY_BYTES: usize = NUMBERS * size_of::<u64>();
 /// Maximum load factor, in tenths. Lookups in a fuller table take too long.
-const USED_OF_TEN: usize = 9;
+const LOAD_FACTOR_TENTHS: usize = 9;
 const PLACES_MIN: usize = 64;
 
 pub(super) struct KeyMap {
@@ -27,13 +27,13 @@ pub(super) struct KeyMap {
 impl KeyMap {
     /// Creates a table for `keys` keys, or for as many as fit in `bytes_max`.
     pub(super) fn new(keys: u64, bytes_max: usize) -> Self {
-        let wanted = usize::try_from(keys).unwrap_or(usize::MAX) / USED_OF_TEN;
+        let wanted = usize::try_from(keys).unwrap_or(usize::MAX) / LOAD_FACTOR_TENTHS;
         let places = wanted.saturating_mul(10).saturating_add(PLACES_MIN).min(bytes_max / KEY_BYTES);
         let places = places.max(PLACES_MIN);
         Self {
             hasher: SipHasher13::new_with_keys(rand::random(), rand::random()),
             places: vec![0; places * NUMBERS],
-            left: places * USED_OF_TEN / 10,
+            left: places * LOAD_FACTOR_TENTHS / 10,
         }
     }
 

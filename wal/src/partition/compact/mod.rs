@@ -34,7 +34,7 @@ pub use round::{Compaction, CompactionStep};
 
 use super::PartitionLog;
 use super::jobs::{FileJob, Work};
-use super::segment::{Segment, Shape};
+use super::segment::{Segment, SegmentSummary};
 use super::write::Pending;
 use crate::batch::BatchInfo;
 use crate::types::KafkaOffset;
@@ -130,7 +130,7 @@ impl PartitionLog {
         found
     }
 
-    fn may_compact(&self, shape: &Shape, limits: &CompactionLimits) -> bool {
+    fn may_compact(&self, shape: &SegmentSummary, limits: &CompactionLimits) -> bool {
         let is_settled = limits.checkpoint.is_none_or(|checkpoint| {
             shape.next_offset <= checkpoint && shape.last_index <= self.synced.index
         });

@@ -15,15 +15,15 @@ use crate::partition::cache::FileCache;
 use crate::partition::error::FilesError;
 use crate::partition::jobs::{FileJob, Work, deleted_path, fatal};
 use crate::partition::names::{COMPACTED, Part, REPLACING, SegmentFiles, file_name, parse_name};
-use crate::partition::raft_log_file::{OtherEntry, RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord, TermRun};
-use crate::partition::segment::{Segment, Shape};
+use crate::partition::raft_log_file::{NonBatchEntry, RAFT_FILE_BYTES_MAX, RaftFile, RaftRecord, TermRun};
+use crate::partition::segment::{Segment, SegmentSummary};
 use crate::types::{KafkaOffset, RaftIndex};
 
 /// A compacted segment that is written but has not replaced its sources yet.
 pub struct Replacement {
     pub(super) files: Arc<SegmentFiles>,
-    pub(super) shape: Shape,
-    pub(super) others: Vec<OtherEntry>,
+    pub(super) shape: SegmentSummary,
+    pub(super) others: Vec<NonBatchEntry>,
     pub(super) terms: Vec<TermRun>,
     /// Ids of the source segments, oldest first.
     pub(super) replaced: Vec<u64>,

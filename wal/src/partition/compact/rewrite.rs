@@ -67,7 +67,7 @@ pub(super) struct Rewriter {
     run: Option<Run>,
     /// Whether this round has met a batch that is too large to decompress. That batch's records are all kept,
     /// so tombstones that might delete them must be kept too.
-    has_closed: bool,
+    has_oversized_batch: bool,
 }
 
 impl Rewriter {
@@ -151,11 +151,12 @@ impl Rewriter {
         }
         let horizon_ms = policy.wall_ms.saturating_add(policy.delete_retention_ms);
         let is_due = info.has_delete_horizon() && info.base_timestamp <= policy.wall_ms;
-        let tombstones_end = if is_due && !self.has_closed { policy.tombstones_end } else { KafkaOffset(0) };
+        let tombstones_end =
+            if is_due && !self.has_oversized_batch { policy.tombstones_end } else { KafkaOffset(0) };
         let mut stays = |record: &Record<'_>| stays(record, keys, keys_end, tombstones_end);
         let retained = match retain(batch, horizon_ms, &DecompressCaps::default(), &mut stays) {
             Err(error) if is_too_large(&error) => {
-                self.has_closed = true;
+                self.has_oversized_batch = true;
                 Retained::All
             }
             retained => retained?,

@@ -18,9 +18,11 @@ use crate::partition::cache::FileCache;
 use crate::partition::error::FilesError;
 use crate::partition::jobs::{FileJob, Work, fatal};
 use crate::partition::names::{Part, SegmentFiles};
-use crate::partition::raft_log_file::{COMPACTED, OtherEntry, RAFT_FILE_ROLL_BYTES, RaftFileHeader, TermRun};
+use crate::partition::raft_log_file::{
+    COMPACTED, NonBatchEntry, RAFT_FILE_ROLL_BYTES, RaftFileHeader, TermRun,
+};
 use crate::partition::read::SegmentView;
-use crate::partition::segment::Shape;
+use crate::partition::segment::SegmentSummary;
 use crate::partition::walk::EntryWalk;
 use crate::partition::{FileLimits, PartitionLog, RollPolicy};
 use crate::placing::PlacedBehind;
@@ -67,8 +69,8 @@ pub struct Compaction {
 struct Output {
     sources: Range<usize>,
     files: Arc<SegmentFiles>,
-    shape: Shape,
-    others: Vec<OtherEntry>,
+    shape: SegmentSummary,
+    others: Vec<NonBatchEntry>,
     terms: Vec<TermRun>,
 }
 

@@ -90,7 +90,7 @@ impl Load {
     }
 
     /// Reorders `replicas` so that the node in `may_lead` with the fewest preferred leaderships comes first.
-    fn led_evenly(&self, mut replicas: Vec<i32>, may_lead: &[i32]) -> Vec<i32> {
+    fn with_least_loaded_leader(&self, mut replicas: Vec<i32>, may_lead: &[i32]) -> Vec<i32> {
         let count = |node: &i32| self.leaders.get(node).copied().unwrap_or(usize::MAX);
         let first = replicas.iter().copied().filter(|node| may_lead.contains(node));
         if let Some(first) = first.min_by_key(|node| (count(node), *node))
@@ -128,7 +128,7 @@ pub fn drain(view: &View, node: i32, shrink: bool) -> Drain {
             // Prefer a replica that already has the records as the next leader. The new replica becomes the
             // preferred leader only if the partition has no other replica.
             let may_lead = if stays.is_empty() { after.clone() } else { stays };
-            after = load.led_evenly(after, &may_lead);
+            after = load.with_least_loaded_leader(after, &may_lead);
         }
         load.count(&after, 1);
         drain.moves.push(Move::new(partition, after));

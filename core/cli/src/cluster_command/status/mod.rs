@@ -133,8 +133,9 @@ fn json(view: &View) -> Value {
 pub(super) type Answers = BTreeMap<i32, Result<MetadataResponse, String>>;
 
 /// Sends a Metadata request to every node that is up.
-pub(super) fn ask_each(view: &View, access: &Access) -> Answers {
-    let ask = |node: &Node| match Client::ask_only(&node.address, access, ApiKey::Metadata, &all_topics()) {
+pub(super) fn query_each_node(view: &View, access: &Access) -> Answers {
+    let ask = |node: &Node| match Client::send_to_node(&node.address, access, ApiKey::Metadata, &all_topics())
+    {
         Ok(Some(answer)) => Ok(answer),
         Ok(None) => Err("does not support Metadata".to_owned()),
         Err(error) => Err(error.to_string()),

@@ -49,7 +49,7 @@ pub(in crate::cluster_command) fn read(view: &View, access: &Access) -> Values {
             .with_configuration_keys(Some(names.clone()));
         let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
         let response: Option<DescribeConfigsResponse> =
-            Client::ask_only(&node.address, access, ApiKey::DescribeConfigs, &request).ok().flatten();
+            Client::send_to_node(&node.address, access, ApiKey::DescribeConfigs, &request).ok().flatten();
         for config in response.into_iter().flat_map(|response| response.results).flat_map(|row| row.configs) {
             let value = config.value.map_or("no value".to_owned(), |value| value.to_string());
             values.entry(config.name.to_string()).or_default().entry(value).or_default().push(*id);

@@ -149,9 +149,9 @@ fn a_long_list_is_cut() {
 fn certificate_that_expires_soon_is_noted() {
     use chronik_net_client::access::Access;
 
-    use crate::cluster_command::tests::node::{Demands, Node, encoded};
+    use crate::cluster_command::tests::node::{Node, SecurityRequirements, encoded};
     // The node's certificate is valid for five days.
-    let demands = Demands::new(chronik_security::client::Protocol::Ssl);
+    let demands = SecurityRequirements::new(chronik_security::client::Protocol::Ssl);
     let node = Node::start(demands, |_, version, _| encoded(&MetadataResponse::default(), version));
     let properties = format!("security.protocol=SSL\n{}", node.trust());
     let access = Access::with(&node.address, &properties).ok().unwrap();

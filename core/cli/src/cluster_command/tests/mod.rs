@@ -16,7 +16,7 @@ use chronik_security::sasl::Mechanism;
 use chronik_security::tls::{Authority, ClientAuth};
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
 
-use self::node::{Demands, Node, USER, encoded};
+use self::node::{Node, SecurityRequirements, USER, encoded};
 
 const SCRAM: &str = "sasl.mechanism=SCRAM-SHA-512\nsasl.username=admin\nsasl.password=hunter2\n";
 
@@ -26,7 +26,7 @@ fn metadata(api: ApiKey, version: i16, _: &mut Bytes) -> BytesMut {
 }
 
 fn start(protocol: Protocol) -> Node {
-    Node::start(Demands::new(protocol), metadata)
+    Node::start(SecurityRequirements::new(protocol), metadata)
 }
 
 fn client(node: &Node, properties: &str) -> Client {
@@ -114,8 +114,13 @@ fn certificate_errors_are_explained() {
     let anyhow = format!("{}ssl.endpoint.identification.algorithm=\n", ssl(&other.authority));
     assert!(ask(&mut client(&other, &anyhow)).is_ok());
 
-    other =
-        Node::start(Demands { client_auth: ClientAuth::Required, ..Demands::new(Protocol::Ssl) }, metadata);
+    other = Node::start(
+        SecurityRequirements {
+            client_auth: ClientAuth::Required,
+            ..SecurityRequirements::new(Protocol::Ssl)
+        },
+        metadata,
+    );
     let none = refusal(&other, &ssl(&other.authority));
     assert!(none.starts_with("the listener requires a client certificate"), "{none}");
     let identity = |authority: &Authority| {
@@ -131,8 +136,11 @@ fn certificate_errors_are_explained() {
 
 #[test]
 fn expiring_session_is_renewed_on_the_same_connection() {
-    let demands = Demands { reauthenticate_ms: 1_300, ..Demands::new(Protocol::SaslPlaintext) };
-    let node = Node::start(Demands { mechanism: Mechanism::ScramSha256, ..demands }, metadata);
+    let demands = SecurityRequirements {
+        reauthenticate_ms: 1_300,
+        ..SecurityRequirements::new(Protocol::SaslPlaintext)
+    };
+    let node = Node::start(SecurityRequirements { mechanism: Mechanism::ScramSha256, ..demands }, metadata);
     let login = SCRAM.replace("512", "256");
     let mut client = client(&node, &format!("security.protocol=SASL_PLAINTEXT\n{login}"));
     // The second pause is longer than the session lifetime.

@@ -34,14 +34,14 @@ pub(crate) const USER: (&str, &str) = ("admin", "hunter2");
 pub(crate) type Answer = fn(ApiKey, i16, &mut Bytes) -> BytesMut;
 
 /// The node's security requirements for clients.
-pub(crate) struct Demands {
+pub(crate) struct SecurityRequirements {
     pub(crate) protocol: Protocol,
     pub(crate) mechanism: Mechanism,
     pub(crate) client_auth: ClientAuth,
     pub(crate) reauthenticate_ms: u64,
 }
 
-impl Demands {
+impl SecurityRequirements {
     pub(crate) fn new(protocol: Protocol) -> Self {
         let mechanism = Mechanism::ScramSha512;
         Self { protocol, mechanism, client_auth: ClientAuth::None, reauthenticate_ms: 0 }
@@ -66,7 +66,7 @@ struct Serving {
 }
 
 impl Node {
-    pub(crate) fn start(demands: Demands, answer: Answer) -> Self {
+    pub(crate) fn start(demands: SecurityRequirements, answer: Answer) -> Self {
         let authority = Authority::new("Test CA", 10).unwrap();
         let tls = demands.protocol.has_tls().then(|| configuration(&authority, demands.client_auth));
         let mut users = SecurityState::default();

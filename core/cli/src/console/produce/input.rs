@@ -40,7 +40,7 @@ pub(super) fn read_ahead(
 ) -> Receiver<io::Result<Vec<Line>>> {
     let (sender, receiver) = sync_channel(PIECES_MAX);
     thread::spawn(move || {
-        let mut cutter = Cutter::new(input, delimiter);
+        let mut cutter = LineSplitter::new(input, delimiter);
         loop {
             let piece = cutter.piece();
             let is_last = !piece.as_ref().is_ok_and(|piece| !piece.is_empty());
@@ -54,7 +54,7 @@ pub(super) fn read_ahead(
     receiver
 }
 
-struct Cutter<R> {
+struct LineSplitter<R> {
     input: BufReader<R>,
     delimiter: Bytes,
     is_text: bool,
@@ -63,7 +63,7 @@ struct Cutter<R> {
     number: u64,
 }
 
-impl<R: Read> Cutter<R> {
+impl<R: Read> LineSplitter<R> {
     fn new(input: R, delimiter: Option<Bytes>) -> Self {
         let (is_text, delimiter) = (delimiter.is_none(), delimiter.unwrap_or(Bytes::from_static(b"\n")));
         Self {
@@ -243,12 +243,12 @@ mod tests {
             ["\u{feff}a\r"],
             "with --delimiter every byte stays"
         );
-        let error = Cutter::new(&b"\xff\xfea\0\r\0\n\0"[..], None).piece().err().unwrap();
+        let error = LineSplitter::new(&b"\xff\xfea\0\r\0\n\0"[..], None).piece().err().unwrap();
         assert!(error.to_string().starts_with("it is UTF-16"), "{error}");
     }
 
     fn cut(input: impl Read, delimiter: Option<Bytes>) -> Vec<Bytes> {
-        let mut cutter = Cutter::new(input, delimiter);
+        let mut cutter = LineSplitter::new(input, delimiter);
         let mut lines = Vec::new();
         loop {
             let piece = cutter.piece().unwrap();

@@ -23,7 +23,7 @@ use crate::cluster_command::{Failure, Outcome, tell};
 use crate::console::args::{Codec, ProduceArgs};
 
 /// Maximum number of failed line ranges listed in the JSON output. Further ones are only counted.
-const TOLD_MAX: usize = 1000;
+const REPORTED_MAX: usize = 1000;
 
 /// Runs the command.
 #[must_use]
@@ -113,7 +113,7 @@ impl Tally {
                 false => format!("lines {} to {} are", first.line, last.line),
             };
             progress(&format!("{lines} not stored: {}", first.why));
-            if self.told.len() < TOLD_MAX {
+            if self.told.len() < REPORTED_MAX {
                 self.told.push(json!({ "first": first.line, "last": last.line, "reason": first.why }));
             }
         }

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::nodes::{NodePlace, joined, listed, node_id};
+use super::nodes::{NodeAddresses, joined, listed, node_id};
 use crate::security_command::files::read;
 
 /// The CA certificate.
@@ -22,7 +22,7 @@ pub(super) struct Found {
     pub(super) ca: String,
     pub(super) ca_key: String,
     /// All nodes listed in the node files.
-    pub(super) nodes: Vec<NodePlace>,
+    pub(super) nodes: Vec<NodeAddresses>,
     pub(super) users: Option<String>,
     /// The path of each existing node file, by node id.
     pub(super) made: BTreeMap<i32, PathBuf>,

@@ -27,10 +27,10 @@ use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 
 use self::directory::{CA, CA_KEY, Found, NODE_FILE, USERS};
-use self::nodes::{Address, Listens, NodeName, NodePlace, joined};
+use self::nodes::{Address, BindAddresses, NodeAddresses, NodeName, joined};
 use super::args::InitArgs;
 use super::files;
-use super::properties::WayIn;
+use super::properties::ClientProperties;
 use super::user::ITERATIONS;
 use crate::cluster_command::{Failure, Outcome, tell};
 
@@ -111,8 +111,8 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
     for (node, name) in new.iter().zip(&named) {
         let folder = if is_alone { PathBuf::new() } else { folder(node) };
         let listens = match name {
-            NodeName::Placed(_) => Listens::default(),
-            NodeName::Id(_) => Listens { kafka: Some(&args.kafka), raft: args.raft.as_ref() },
+            NodeName::Placed(_) => BindAddresses::default(),
+            NodeName::Id(_) => BindAddresses { kafka: Some(&args.kafka), raft: args.raft.as_ref() },
         };
         let data_dir = data_dir(args, node, &all, &folder)?;
         let mut of_node = vec![(NODE_FILE, nodes::file(node, &all, &data_dir, &listens)?)];
@@ -128,12 +128,15 @@ fn plan(args: &InitArgs, found: Option<Found>, now_s: i64) -> Result<Plan, Strin
     Ok(Plan { files, told: told(args, &new, found.is_some(), is_alone) })
 }
 
-fn place(args: &InitArgs, name: &NodeName) -> Result<NodePlace, String> {
+fn place(args: &InitArgs, name: &NodeName) -> Result<NodeAddresses, String> {
     match name {
         NodeName::Placed(place) => Ok(place.clone()),
-        NodeName::Id(id) => {
-            NodePlace::listening(*id, args.host.first().map(String::as_str), &args.kafka, args.raft.as_ref())
-        }
+        NodeName::Id(id) => NodeAddresses::listening(
+            *id,
+            args.host.first().map(String::as_str),
+            &args.kafka,
+            args.raft.as_ref(),
+        ),
     }
 }
 
@@ -141,7 +144,7 @@ fn text(error: TlsError) -> String {
     error.to_string()
 }
 
-fn folder(node: &NodePlace) -> PathBuf {
+fn folder(node: &NodeAddresses) -> PathBuf {
     PathBuf::from(format!("node-{}", node.id))
 }
 
@@ -163,14 +166,14 @@ fn check_end(path: &Path, pem: &str, now_s: i64) -> Result<(), String> {
 /// file.
 fn administrator(
     authority: &Authority,
-    all: &[NodePlace],
+    all: &[NodeAddresses],
     files: &mut Vec<(PathBuf, String)>,
 ) -> Result<String, String> {
     let ca = authority.certificate_pem();
     let (password, salt) = (random_text(), random_text().into_bytes());
     let bootstrap: Vec<String> = all.iter().map(|node| Address(&node.kafka).to_string()).collect();
     let mechanism = Mechanism::ScramSha512;
-    let way_in = WayIn {
+    let way_in = ClientProperties {
         bootstrap: &bootstrap.join(","),
         protocol: Protocol::SaslSsl,
         mechanism,
@@ -198,7 +201,7 @@ fn administrator(
     ))
 }
 
-fn certificate(args: &InitArgs, node: &NodePlace, authority: &Authority) -> Result<Issued, String> {
+fn certificate(args: &InitArgs, node: &NodeAddresses, authority: &Authority) -> Result<Issued, String> {
     let own = [&node.kafka.host, &node.raft.host].map(String::as_str);
     // Local names, for clients on the node's own machine.
     let local = ["localhost", "127.0.0.1", "::1"];
@@ -213,7 +216,12 @@ fn certificate(args: &InitArgs, node: &NodePlace, authority: &Authority) -> Resu
 
 /// Returns a node's data directory. The path is absolute, because the node may be started from any working
 /// directory. Nodes on the same machine never share a data directory.
-fn data_dir(args: &InitArgs, node: &NodePlace, all: &[NodePlace], own: &Path) -> Result<PathBuf, String> {
+fn data_dir(
+    args: &InitArgs,
+    node: &NodeAddresses,
+    all: &[NodeAddresses],
+    own: &Path,
+) -> Result<PathBuf, String> {
     let is_alone = all.iter().filter(|other| other.kafka.host == node.kafka.host).count() == 1;
     let place = match &args.data_dir {
         None => args.dir.join(own).join("data"),
@@ -223,7 +231,7 @@ fn data_dir(args: &InitArgs, node: &NodePlace, all: &[NodePlace], own: &Path) ->
     std::path::absolute(&place).map_err(|error| format!("{}: {error}", place.display()))
 }
 
-fn told(args: &InitArgs, new: &[NodePlace], is_added: bool, is_alone: bool) -> String {
+fn told(args: &InitArgs, new: &[NodeAddresses], is_added: bool, is_alone: bool) -> String {
     let directory = args.dir.display();
     let mut text = match is_alone {
         true => format!("{directory} is ready. Start the node:\n"),

@@ -19,7 +19,7 @@ const NODES_FOR_MAJORITY: usize = 3;
 
 /// A node with its addresses, as given to `--node` or `start --peer`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodePlace {
+pub struct NodeAddresses {
     /// Its id.
     pub id: i32,
     /// Where clients reach it.
@@ -32,7 +32,7 @@ pub struct NodePlace {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeName {
     /// With its addresses.
-    Placed(NodePlace),
+    Placed(NodeAddresses),
     /// By id only; other flags give its addresses.
     Id(i32),
 }
@@ -45,12 +45,12 @@ impl NodeName {
     pub fn parse(text: &str) -> Result<Self, String> {
         match text.trim().parse() {
             Ok(id) if id >= 0 => Ok(Self::Id(id)),
-            _ => NodePlace::parse(text).map(Self::Placed),
+            _ => NodeAddresses::parse(text).map(Self::Placed),
         }
     }
 }
 
-impl NodePlace {
+impl NodeAddresses {
     /// Parses `ID=KAFKA,RAFT`.
     ///
     /// # Errors
@@ -112,7 +112,7 @@ impl fmt::Display for Address<'_> {
 }
 
 /// Returns the nodes in the peer list of a node file.
-pub(super) fn listed(text: &str) -> Result<Vec<NodePlace>, String> {
+pub(super) fn listed(text: &str) -> Result<Vec<NodeAddresses>, String> {
     #[derive(Deserialize)]
     struct File {
         #[serde(default)]
@@ -127,7 +127,7 @@ pub(super) fn listed(text: &str) -> Result<Vec<NodePlace>, String> {
     let file: File = toml::from_str(text).map_err(|error| error.message().to_owned())?;
     file.peers
         .iter()
-        .map(|peer| NodePlace::parse(&format!("{}={},{}", peer.id, peer.kafka, peer.raft)))
+        .map(|peer| NodeAddresses::parse(&format!("{}={},{}", peer.id, peer.kafka, peer.raft)))
         .collect()
 }
 
@@ -141,7 +141,7 @@ pub(super) fn node_id(text: &str) -> Option<i32> {
 ///
 /// # Errors
 /// If two nodes would have the same address.
-pub(super) fn joined(known: &[NodePlace], new: &[NodePlace]) -> Result<Vec<NodePlace>, String> {
+pub(super) fn joined(known: &[NodeAddresses], new: &[NodeAddresses]) -> Result<Vec<NodeAddresses>, String> {
     let mut all = known.to_vec();
     for node in new {
         match all.iter_mut().find(|other| other.id == node.id) {
@@ -163,19 +163,19 @@ pub(super) fn joined(known: &[NodePlace], new: &[NodePlace]) -> Result<Vec<NodeP
 
 /// A node's bind addresses, if they are given separately from its advertised addresses.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Listens<'a> {
+pub(super) struct BindAddresses<'a> {
     pub(super) kafka: Option<&'a Endpoint>,
     pub(super) raft: Option<&'a Endpoint>,
 }
 
 /// Returns the text of a node file. The certificates and the users file are in the same directory.
 pub(super) fn file(
-    node: &NodePlace,
-    all: &[NodePlace],
+    node: &NodeAddresses,
+    all: &[NodeAddresses],
     data_dir: &Path,
-    listens: &Listens<'_>,
+    listens: &BindAddresses<'_>,
 ) -> Result<String, String> {
-    let NodePlace { id, kafka, raft } = node;
+    let NodeAddresses { id, kafka, raft } = node;
     let data_dir = data_dir.to_str().ok_or_else(|| format!("{} is not valid UTF-8", data_dir.display()))?;
     // A JSON string is also a valid TOML string.
     let data_dir = serde_json::Value::from(data_dir);
@@ -189,7 +189,7 @@ pub(super) fn file(
     };
     let peers: String = all
         .iter()
-        .map(|NodePlace { id, kafka, raft }| {
+        .map(|NodeAddresses { id, kafka, raft }| {
             format!("\n[[peers]]\nid = {id}\nkafka = \"{}\"\nraft = \"{}\"\n", Address(kafka), Address(raft))
         })
         .collect();
@@ -251,8 +251,8 @@ fn bind(address: &Endpoint) -> Endpoint {
 mod tests {
     use super::*;
 
-    fn nodes(texts: &[&str]) -> Vec<NodePlace> {
-        texts.iter().map(|text| NodePlace::parse(text).unwrap()).collect()
+    fn nodes(texts: &[&str]) -> Vec<NodeAddresses> {
+        texts.iter().map(|text| NodeAddresses::parse(text).unwrap()).collect()
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
             ("1=0.0.0.0:1,a:2", "cannot be connected to"),
             ("1=a:1,a:0", "cannot be connected to"),
         ] {
-            let error = NodePlace::parse(text).unwrap_err();
+            let error = NodeAddresses::parse(text).unwrap_err();
             assert!(error.contains(problem), "{text}: {error}");
         }
     }
@@ -275,7 +275,8 @@ mod tests {
     fn nodes_on_one_machine_get_distinct_ports() {
         let all =
             nodes(&["1=localhost:9093,localhost:5001", "2=localhost:9094,localhost:5002", "3=b:9093,b:5001"]);
-        let file = |index: usize| file(&all[index], &all, Path::new("/data"), &Listens::default()).unwrap();
+        let file =
+            |index: usize| file(&all[index], &all, Path::new("/data"), &BindAddresses::default()).unwrap();
         assert!(
             file(0).contains("admin = \"127.0.0.1:9644\"") && file(0).contains("bind = \"127.0.0.1:9093\"")
         );
@@ -301,7 +302,7 @@ mod tests {
             assert_eq!(bind(&Endpoint { host: host.to_owned(), port: 1 }).host, bound);
         }
         let all = nodes(&["1=[fd00::1]:9093,[fd00::1]:5001"]);
-        let text = file(&all[0], &all, Path::new("/a \"b\\c"), &Listens::default()).unwrap();
+        let text = file(&all[0], &all, Path::new("/a \"b\\c"), &BindAddresses::default()).unwrap();
         assert!(text.contains("bind = \"[::]:9093\"\nadvertise = \"[fd00::1]:9093\""), "{text}");
         assert_eq!(listed(&text), Ok(all));
         let parsed: toml::Table = toml::from_str(&text).unwrap();

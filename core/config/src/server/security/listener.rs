@@ -86,7 +86,7 @@ impl Settings {
         name: &str,
         protocol: Protocol,
     ) -> Result<ListenerSecurity, ServerConfigError> {
-        let listener = OfListener { settings: self, name, protocol };
+        let listener = ListenerView { settings: self, name, protocol };
         listener.check_fit()?;
         let mechanisms = if protocol.has_sasl() { listener.mechanisms()? } else { Vec::new() };
         Ok(ListenerSecurity {
@@ -100,13 +100,13 @@ impl Settings {
 }
 
 /// The settings as one listener sees them.
-struct OfListener<'a> {
+struct ListenerView<'a> {
     settings: &'a Settings,
     name: &'a str,
     protocol: Protocol,
 }
 
-impl OfListener<'_> {
+impl ListenerView<'_> {
     fn own(&self, key: &str) -> String {
         format!("listeners.{}.{key}", self.name)
     }

@@ -17,7 +17,7 @@ pub(in crate::server) fn warnings(config: &ServerConfig) -> Vec<String> {
         misnamed(config),
         open_tokens(config),
         any_audience(config),
-        unasked(config),
+        client_auth_ignored(config),
         links(config),
         lists(config),
         unused(config),
@@ -85,7 +85,7 @@ fn any_audience(config: &ServerConfig) -> Option<String> {
 }
 
 /// Warns that `ssl.client.auth` does not apply to SASL_SSL listeners. Kafka behaves and warns the same way.
-fn unasked(config: &ServerConfig) -> Option<String> {
+fn client_auth_ignored(config: &ServerConfig) -> Option<String> {
     let is_asked = config.kafka.get("ssl.client.auth").is_some_and(|asked| asked != "none");
     let is_spared = |security: &ListenerSecurity| {
         let asks = security.tls.as_ref().is_none_or(|tls| tls.client_auth != ClientAuth::None);

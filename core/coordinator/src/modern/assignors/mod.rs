@@ -72,7 +72,7 @@ impl Assignor {
         }
         let read = readers.into_iter().enumerate().filter(|(_, readers)| !readers.is_empty());
         match self {
-            Self::Range => read.for_each(|(topic, readers)| sharing.in_runs(topic, &readers)),
+            Self::Range => read.for_each(|(topic, readers)| sharing.assign_ranges(topic, &readers)),
             Self::Simple => read.for_each(|(topic, readers)| sharing.spread(&[topic], &readers, true)),
             Self::Uniform => sharing.level(read.collect()),
         }
@@ -90,7 +90,7 @@ struct Sharing<'a> {
 }
 
 impl Sharing<'_> {
-    fn in_runs(&mut self, topic: usize, readers: &[usize]) {
+    fn assign_ranges(&mut self, topic: usize, readers: &[usize]) {
         let count = self.counts[topic];
         let mut slots = (0..count).map(|number| (topic, number));
         for (place, member) in readers.iter().enumerate() {

@@ -38,7 +38,7 @@ pub fn sticky(subtopologies: &[(usize, bool)], standby_count: usize, before: &[W
         holders
     };
     let formers = [holders(|worker| &worker.active), holders(|worker| &worker.standby)];
-    let mut floor = Floor::new(before);
+    let mut floor = TaskAssignment::new(before);
     let copies = standby_count.min(floor.processes.len() - 1);
     let with_state = tasks.iter().filter(|(part, _)| subtopologies[*part].1);
     let standbys = with_state.flat_map(|task| std::iter::repeat_n(*task, copies)).collect();
@@ -52,7 +52,7 @@ type Process = (BTreeSet<(usize, usize)>, BTreeSet<Slot>);
 type Role = fn(&mut Worker) -> &mut Vec<Slot>;
 
 /// An assignment under construction.
-struct Floor {
+struct TaskAssignment {
     workers: Vec<Worker>,
 
     processes: Vec<Process>,
@@ -60,7 +60,7 @@ struct Floor {
     by_load: BTreeSet<(usize, usize, usize)>,
 }
 
-impl Floor {
+impl TaskAssignment {
     fn new(before: &[Worker]) -> Self {
         let workers = before.iter().map(|one| Worker { process: one.process, ..Worker::default() }).collect();
         let count = before.iter().map(|one| one.process + 1).max().unwrap_or(0);

@@ -114,9 +114,9 @@ impl ModernGroup {
             };
             value.ready.extend(row(0, topic.ready_count));
             value.coming.extend(row(topic.ready_count, topic.wanted_count));
-            value
-                .going
-                .extend(topic.is_going.then(|| GoingTopic { id: *topic_id, name: topic.name.clone() }));
+            value.going.extend(
+                topic.is_being_deleted.then(|| DeletingTopic { id: *topic_id, name: topic.name.clone() }),
+            );
         }
         value
     }
@@ -131,8 +131,8 @@ impl ModernGroup {
                 partitions.into_iter().zip(0..).take_while(|(number, place)| number == place).count();
             self.shared.insert(topic_id, SharedTopic { name, ready_count, ..Default::default() });
         }
-        for GoingTopic { id, name } in value.going {
-            self.shared.insert(id, SharedTopic { name, is_going: true, ..Default::default() });
+        for DeletingTopic { id, name } in value.going {
+            self.shared.insert(id, SharedTopic { name, is_being_deleted: true, ..Default::default() });
         }
     }
 }

@@ -80,11 +80,11 @@ flexible! {
     struct SharedTopics {
         coming: Vec<TopicPartitions>,
         ready: Vec<TopicPartitions>,
-        going: Vec<GoingTopic>,
+        going: Vec<DeletingTopic>,
     }
 
     /// A topic whose states are being deleted.
-    struct GoingTopic {
+    struct DeletingTopic {
         id: Uuid,
         name: Name,
     }

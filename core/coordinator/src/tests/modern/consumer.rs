@@ -28,7 +28,7 @@ fn a_partition_moves_only_after_its_owner_revokes_it_across_failovers() {
         );
         bench.fail_over_rewritten();
     }
-    bench.survives_damage();
+    bench.assert_survives_corruption();
     assert_eq!(bench.say(beat("c", -1, &[])), Ok((-1, Vec::new())));
     assert_eq!([bench.step("a", &[0, 1]), bench.step("b", &[3, 4])], [[0, 1, 2], [3, 4, 5]]);
     let written = bench.log.len();
@@ -105,7 +105,7 @@ fn a_static_member_rejoins_without_a_rebalance_and_duplicates_are_fenced() {
 fn an_expression_matches_whole_names_that_its_member_may_see() {
     #[derive(Debug)]
     struct Blind;
-    impl crate::modern::TopicSight for Blind {
+    impl crate::modern::TopicVisibility for Blind {
         fn sees(&self, topic: &str) -> bool {
             topic != "topic-1"
         }

@@ -53,7 +53,7 @@ fn upgrade_and_downgrade_with_a_failover_after_each_step() {
     }
     assert_eq!(bench.step("new", &[]), [3, 4, 5]);
     assert!(bench.group().members.iter().map(|member| member.member_type).eq([0, 1]));
-    bench.survives_damage();
+    bench.assert_survives_corruption();
     let generation = bench.epoch_of(&old);
     bench.say(beat("new", -1, &[])).unwrap();
     bench.fail_over_rewritten();

@@ -50,7 +50,7 @@ fn beat(member: &str, member_epoch: i32, owned: &[i32]) -> ConsumerHeartbeat {
 }
 
 /// Returns the epoch and partitions in a response, or its error code.
-fn told(answer: HeartbeatAnswer) -> Result<(i32, Vec<i32>), i16> {
+fn told(answer: GroupHeartbeatResponse) -> Result<(i32, Vec<i32>), i16> {
     let partitions =
         answer.assignment.into_iter().flat_map(|given| given.topics).flat_map(|row| row.partitions);
     if answer.fault.is_none() {
@@ -114,7 +114,7 @@ impl Bench {
 
     /// Corrupts each byte of each record, one at a time, and checks that a coordinator still loads the other
     /// records.
-    fn survives_damage(&self) {
+    fn assert_survives_corruption(&self) {
         let live: Vec<Record> = self.coordinator.live_records().collect();
         for record in &live {
             let whole = [&record.key[..], record.value.as_deref().unwrap()].concat();

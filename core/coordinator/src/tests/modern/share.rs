@@ -44,7 +44,7 @@ fn states_are_created_before_assignment_and_deleted_before_the_group() {
     assert_eq!(join(&mut bench, "a"), Ok(vec![0]));
     assert_eq!(serve(&mut bench, ErrorCode::None), [(Operation::Ensure, 1, 0)]);
     assert_eq!(["a", "b", "c"].map(|member| join(&mut bench, member).unwrap().len()), [2, 1, 1]);
-    bench.survives_damage();
+    bench.assert_survives_corruption();
     assert_eq!(
         (bench.say(beat("a", 0, &[])), commit_code(Some(bench.ask(9, commit_request("g", 1))))),
         (Err(69), 69)

@@ -36,7 +36,7 @@ pub(super) fn joining(member: &str) -> StreamsHeartbeat {
     }
 }
 
-fn statuses(answer: &StreamsAnswer) -> Vec<i8> {
+fn statuses(answer: &StreamsHeartbeatResponse) -> Vec<i8> {
     answer.status.iter().flatten().map(|status| status.code).collect()
 }
 
@@ -84,7 +84,7 @@ fn members_get_the_status_that_blocks_the_topology_across_failovers() {
         );
         assert!(group.topology.is_some());
     }
-    bench.survives_damage();
+    bench.assert_survives_corruption();
 }
 
 #[test]

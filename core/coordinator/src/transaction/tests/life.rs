@@ -4,8 +4,8 @@ use super::*;
 
 /// Opens a transaction with two partitions and returns its producer.
 fn open(bench: &mut Bench, version: i16) -> ProducerEpoch {
-    let TransactionAnswer::Producer(producer) = bench.init(None) else { panic!("no producer") };
-    assert_eq!(bench.begin(producer, version), TransactionAnswer::Added);
+    let TransactionResponse::Producer(producer) = bench.init(None) else { panic!("no producer") };
+    assert_eq!(bench.begin(producer, version), TransactionResponse::Added);
     producer
 }
 
@@ -13,7 +13,7 @@ fn open(bench: &mut Bench, version: i16) -> ProducerEpoch {
 fn a_commit_decision_survives_a_failover() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 2);
-    assert_eq!(bench.end(known, true, 2), TransactionAnswer::Producer(of(known.id, 1)));
+    assert_eq!(bench.end(known, true, 2), TransactionResponse::Producer(of(known.id, 1)));
     assert_eq!(bench.orders.len(), 2);
     let half = bench.orders.remove(0);
     bench.coordinator.marker_written(half.token, ErrorCode::None, 0, 0);
@@ -24,13 +24,13 @@ fn a_commit_decision_survives_a_failover() {
     assert_eq!(markers, [(marker, 1), (marker, 1)], "both markers are resent with the new coordinator epoch");
     bench.advance(100);
     let figures = |bench: &Bench| bench.coordinator.figures(bench.wall_ms());
-    let open = TransactionFigures { open: 1, oldest_ms: 100, ..TransactionFigures::default() };
+    let open = TransactionStats { open: 1, oldest_ms: 100, ..TransactionStats::default() };
     assert_eq!(figures(&bench), open);
     bench.mark(ErrorCode::None);
     assert_eq!(bench.state(), State::CompleteCommit);
-    assert_eq!(figures(&bench), TransactionFigures { committed: 1, ..TransactionFigures::default() });
+    assert_eq!(figures(&bench), TransactionStats { committed: 1, ..TransactionStats::default() });
     bench.fail_over(8);
-    assert_eq!(figures(&bench), TransactionFigures::default(), "loaded transactions are not counted again");
+    assert_eq!(figures(&bench), TransactionStats::default(), "loaded transactions are not counted again");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_transaction_is_aborted_when_it_times_out() {
     bench.advance(TIMEOUT_MS as u64 - 1_000);
     assert_eq!(
         bench.begin(known, 2),
-        TransactionAnswer::Added,
+        TransactionResponse::Added,
         "adding partitions does not extend the timeout"
     );
     assert_eq!(bench.state(), State::Ongoing);
@@ -81,9 +81,9 @@ fn a_transaction_is_aborted_when_it_times_out() {
     bench.mark(ErrorCode::None);
     // A client with transaction version 2 can continue: its abort is treated as a retry and returns the new
     // epoch.
-    assert_eq!(bench.end(known, false, 2), TransactionAnswer::Producer(of(known.id, 1)));
-    assert_eq!(bench.end(known, true, 2), TransactionAnswer::Refused(ErrorCode::InvalidTxnState));
-    assert_eq!(bench.end(known, true, 1), TransactionAnswer::Refused(ErrorCode::ProducerFenced));
+    assert_eq!(bench.end(known, false, 2), TransactionResponse::Producer(of(known.id, 1)));
+    assert_eq!(bench.end(known, true, 2), TransactionResponse::Refused(ErrorCode::InvalidTxnState));
+    assert_eq!(bench.end(known, true, 1), TransactionResponse::Refused(ErrorCode::ProducerFenced));
 }
 
 #[test]
@@ -101,12 +101,12 @@ fn a_wall_clock_that_jumps_ends_no_transaction() {
 fn adding_a_partition_waits_for_the_previous_transaction_to_complete() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 2);
-    let TransactionAnswer::Producer(next) = bench.end(known, true, 2) else { panic!("no producer") };
-    let add = TransactionQuestion::Add { producer: next, partitions: vec![("t".into(), 2)], version: 2 };
+    let TransactionResponse::Producer(next) = bench.end(known, true, 2) else { panic!("no producer") };
+    let add = TransactionOperation::Add { producer: next, partitions: vec![("t".into(), 2)], version: 2 };
     let call = bench.send(ID, add);
     assert_eq!(bench.answer(call), None);
     bench.mark(ErrorCode::None);
-    assert_eq!(bench.answer(call), Some(TransactionAnswer::Added));
+    assert_eq!(bench.answer(call), Some(TransactionResponse::Added));
     assert_eq!(bench.state(), State::Ongoing);
 }
 
@@ -115,17 +115,17 @@ fn a_transition_takes_effect_only_when_committed() {
     let mut bench = Bench::new();
     let known = open(&mut bench, 1);
     bench.holds = true;
-    let end = |commits| TransactionQuestion::End { producer: known, commits, version: 1, spare: None };
+    let end = |commits| TransactionOperation::End { producer: known, commits, version: 1, spare: None };
     let call = bench.send(ID, end(true));
     assert_eq!((bench.answer(call), bench.orders.len()), (None, 0));
-    assert_eq!(bench.ask(end(false)), TransactionAnswer::Refused(ErrorCode::ConcurrentTransactions));
+    assert_eq!(bench.ask(end(false)), TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
     bench.refuse(AppendError::NotEnoughReplicas);
-    let refused = TransactionAnswer::Refused(ErrorCode::CoordinatorNotAvailable);
+    let refused = TransactionResponse::Refused(ErrorCode::CoordinatorNotAvailable);
     assert_eq!(bench.answer(call), Some(refused));
     assert_eq!(bench.state(), State::Ongoing, "the previous state remains");
     let call = bench.send(ID, end(true));
     bench.commit();
-    assert!(matches!(bench.answer(call), Some(TransactionAnswer::Producer(_))));
+    assert!(matches!(bench.answer(call), Some(TransactionResponse::Producer(_))));
     assert_eq!(bench.orders.len(), 2);
 }
 
@@ -151,7 +151,7 @@ fn an_unused_transactional_id_expires() {
         bench.log.last().is_some_and(|record| record.value.is_none()),
         "the last record must be a tombstone"
     );
-    let unknown = TransactionAnswer::Refused(ErrorCode::InvalidProducerIdMapping);
+    let unknown = TransactionResponse::Refused(ErrorCode::InvalidProducerIdMapping);
     assert_eq!((bench.begin(known, 1), bench.end(known, true, 1)), (unknown.clone(), unknown));
     bench.fail_over(2);
     assert_eq!(bench.coordinator.views(None, 9).len(), 0);
@@ -161,9 +161,9 @@ fn an_unused_transactional_id_expires() {
 fn long_and_empty_ids_are_refused() {
     let mut bench = Bench::new();
     for id in [String::new(), "x".repeat(100 << 10)] {
-        let init = TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(1) };
+        let init = TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: Some(1) };
         let call = bench.send(&id, init);
-        assert_eq!(bench.answer(call), Some(TransactionAnswer::Refused(ErrorCode::InvalidRequest)));
+        assert_eq!(bench.answer(call), Some(TransactionResponse::Refused(ErrorCode::InvalidRequest)));
     }
     assert!(bench.log.is_empty());
 }

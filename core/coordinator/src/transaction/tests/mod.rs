@@ -22,11 +22,11 @@ const SPARE: i64 = 5_000;
 pub(super) struct Bench {
     pub(super) coordinator: TransactionCoordinator,
     pub(super) log: Vec<Record>,
-    pub(super) orders: Vec<MarkerOrder>,
+    pub(super) orders: Vec<WriteMarkerRequest>,
     /// Whether appends are held, instead of being committed immediately.
     pub(super) holds: bool,
     held: Vec<(AppendToken, Vec<Record>)>,
-    answers: Vec<(CallId, TransactionAnswer)>,
+    answers: Vec<(CallId, TransactionResponse)>,
     next_call: u64,
     pub(super) now_ms: u64,
 }
@@ -107,7 +107,7 @@ impl Bench {
         self.act();
     }
 
-    pub(super) fn send(&mut self, id: &str, question: TransactionQuestion) -> CallId {
+    pub(super) fn send(&mut self, id: &str, question: TransactionOperation) -> CallId {
         self.next_call += 1;
         let call = CallId(self.next_call);
         let request = TransactionRequest { id: Name::from(id), question };
@@ -116,14 +116,14 @@ impl Bench {
         call
     }
 
-    pub(super) fn answer(&mut self, call: CallId) -> Option<TransactionAnswer> {
+    pub(super) fn answer(&mut self, call: CallId) -> Option<TransactionResponse> {
         let place = self.answers.iter().position(|(answered, _)| *answered == call)?;
         Some(self.answers.remove(place).1)
     }
 
     /// Sends a request and returns its response. If the request is queued, advances the clock until it is
     /// rejected.
-    pub(super) fn ask(&mut self, question: TransactionQuestion) -> TransactionAnswer {
+    pub(super) fn ask(&mut self, question: TransactionOperation) -> TransactionResponse {
         let call = self.send(ID, question);
         if let Some(answer) = self.answer(call) {
             return answer;
@@ -138,17 +138,22 @@ impl Bench {
         self.act();
     }
 
-    pub(super) fn init(&mut self, former: Option<ProducerEpoch>) -> TransactionAnswer {
-        self.ask(TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former, spare: Some(SPARE) })
+    pub(super) fn init(&mut self, former: Option<ProducerEpoch>) -> TransactionResponse {
+        self.ask(TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former, spare: Some(SPARE) })
     }
 
-    pub(super) fn begin(&mut self, producer: ProducerEpoch, version: i16) -> TransactionAnswer {
+    pub(super) fn begin(&mut self, producer: ProducerEpoch, version: i16) -> TransactionResponse {
         let partitions = vec![("t".into(), 0), ("t".into(), 1)];
-        self.ask(TransactionQuestion::Add { producer, partitions, version })
+        self.ask(TransactionOperation::Add { producer, partitions, version })
     }
 
-    pub(super) fn end(&mut self, producer: ProducerEpoch, commits: bool, version: i16) -> TransactionAnswer {
-        self.ask(TransactionQuestion::End { producer, commits, version, spare: Some(SPARE + 1) })
+    pub(super) fn end(
+        &mut self,
+        producer: ProducerEpoch,
+        commits: bool,
+        version: i16,
+    ) -> TransactionResponse {
+        self.ask(TransactionOperation::End { producer, commits, version, spare: Some(SPARE + 1) })
     }
 
     /// Replies to every pending marker request.
@@ -160,8 +165,8 @@ impl Bench {
     }
 
     pub(super) fn state(&mut self) -> State {
-        match self.ask(TransactionQuestion::Describe) {
-            TransactionAnswer::Described(view) => view.state,
+        match self.ask(TransactionOperation::Describe) {
+            TransactionResponse::Described(view) => view.state,
             other => panic!("{other:?}"),
         }
     }

@@ -6,13 +6,13 @@ use super::*;
 /// producer id and epoch that the client had before EndTxn.
 fn in_state(state: State, version: i16) -> (Bench, ProducerEpoch) {
     let mut bench = Bench::new();
-    let TransactionAnswer::Producer(producer) = bench.init(None) else { panic!("no producer") };
+    let TransactionResponse::Producer(producer) = bench.init(None) else { panic!("no producer") };
     if state != State::Empty {
-        assert_eq!(bench.begin(producer, version), TransactionAnswer::Added);
+        assert_eq!(bench.begin(producer, version), TransactionResponse::Added);
     }
     let commits = matches!(state, State::PrepareCommit | State::CompleteCommit);
     if !matches!(state, State::Empty | State::Ongoing) {
-        assert!(matches!(bench.end(producer, commits, version), TransactionAnswer::Producer(_)));
+        assert!(matches!(bench.end(producer, commits, version), TransactionResponse::Producer(_)));
     }
     if matches!(state, State::CompleteCommit | State::CompleteAbort) {
         bench.mark(ErrorCode::None);
@@ -34,9 +34,9 @@ enum Ended {
 fn end(bench: &mut Bench, producer: ProducerEpoch, commits: bool, version: i16) -> Ended {
     let before = bench.log.len();
     match bench.end(producer, commits, version) {
-        TransactionAnswer::Producer(_) if bench.log.len() == before => Ended::Again,
-        TransactionAnswer::Producer(_) => Ended::Now(bench.state()),
-        TransactionAnswer::Refused(error) => Ended::Refused(error),
+        TransactionResponse::Producer(_) if bench.log.len() == before => Ended::Again,
+        TransactionResponse::Producer(_) => Ended::Now(bench.state()),
+        TransactionResponse::Refused(error) => Ended::Refused(error),
         other => panic!("{other:?}"),
     }
 }
@@ -154,22 +154,22 @@ fn init_producer_id_in_each_state() {
         let again = bench.init(None);
         match state {
             State::PrepareCommit | State::PrepareAbort => {
-                assert_eq!(again, TransactionAnswer::Refused(ErrorCode::ConcurrentTransactions));
+                assert_eq!(again, TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
             }
             State::Ongoing => {
-                assert_eq!(again, TransactionAnswer::Refused(ErrorCode::ConcurrentTransactions));
+                assert_eq!(again, TransactionResponse::Refused(ErrorCode::ConcurrentTransactions));
                 assert_eq!(
                     bench.state(),
                     State::PrepareAbort,
                     "the previous producer is fenced by aborting its transaction"
                 );
-                let waits = TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former: None, spare: None };
+                let waits = TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare: None };
                 let call = bench.send(ID, waits);
                 assert_eq!(bench.answer(call), None);
                 bench.mark(ErrorCode::None);
-                assert_eq!(bench.answer(call), Some(TransactionAnswer::Producer(of(former.id, 2))));
+                assert_eq!(bench.answer(call), Some(TransactionResponse::Producer(of(former.id, 2))));
             }
-            _ => assert!(matches!(again, TransactionAnswer::Producer(next) if next.epoch > former.epoch)),
+            _ => assert!(matches!(again, TransactionResponse::Producer(next) if next.epoch > former.epoch)),
         }
     }
 }
@@ -179,14 +179,14 @@ fn init_producer_id_in_each_state() {
 fn init_producer_id_with_the_previous_epoch() {
     let mut bench = Bench::new();
     let first = of(SPARE, 0);
-    assert_eq!(bench.init(None), TransactionAnswer::Producer(first));
-    let second = TransactionAnswer::Producer(of(SPARE, 1));
+    assert_eq!(bench.init(None), TransactionResponse::Producer(first));
+    let second = TransactionResponse::Producer(of(SPARE, 1));
     assert_eq!(bench.init(Some(first)), second);
     assert_eq!(bench.init(Some(first)), second, "retry after a lost response");
     bench.fail_over(2);
     assert_eq!(bench.init(Some(first)), second, "retry after a failover");
-    assert_eq!(bench.init(Some(of(SPARE, 1))), TransactionAnswer::Producer(of(SPARE, 2)));
-    let fenced = TransactionAnswer::Refused(ErrorCode::ProducerFenced);
+    assert_eq!(bench.init(Some(of(SPARE, 1))), TransactionResponse::Producer(of(SPARE, 2)));
+    let fenced = TransactionResponse::Refused(ErrorCode::ProducerFenced);
     assert_eq!(bench.init(Some(first)), fenced);
     assert_eq!(bench.init(Some(of(SPARE + 9, 2))), fenced);
 }
@@ -194,11 +194,11 @@ fn init_producer_id_with_the_previous_epoch() {
 #[test]
 fn init_without_a_spare_producer_id_must_be_repeated_with_one() {
     let mut bench = Bench::new();
-    let init = |spare| TransactionQuestion::Init { timeout_ms: TIMEOUT_MS, former: None, spare };
-    assert_eq!(bench.ask(init(None)), TransactionAnswer::NeedsProducerId);
-    assert_eq!(bench.ask(init(Some(7))), TransactionAnswer::Producer(of(7, 0)));
-    let bad = TransactionQuestion::Init { timeout_ms: 900_001, former: None, spare: None };
-    assert_eq!(bench.ask(bad), TransactionAnswer::Refused(ErrorCode::InvalidTransactionTimeout));
+    let init = |spare| TransactionOperation::Init { timeout_ms: TIMEOUT_MS, former: None, spare };
+    assert_eq!(bench.ask(init(None)), TransactionResponse::NeedsProducerId);
+    assert_eq!(bench.ask(init(Some(7))), TransactionResponse::Producer(of(7, 0)));
+    let bad = TransactionOperation::Init { timeout_ms: 900_001, former: None, spare: None };
+    assert_eq!(bench.ask(bad), TransactionResponse::Refused(ErrorCode::InvalidTransactionTimeout));
 }
 
 /// The last epoch is reserved for fencing and is never given to a client.
@@ -207,15 +207,17 @@ fn epochs_run_out() {
     for version in [1, 2] {
         let mut bench = Bench::new();
         let mut current = of(SPARE, 0);
-        assert_eq!(bench.init(None), TransactionAnswer::Producer(current));
+        assert_eq!(bench.init(None), TransactionResponse::Producer(current));
         while current.epoch < i16::MAX - 1 {
-            let TransactionAnswer::Producer(next) = bench.init(Some(current)) else { panic!("no producer") };
+            let TransactionResponse::Producer(next) = bench.init(Some(current)) else {
+                panic!("no producer")
+            };
             current = next;
         }
-        assert_eq!(bench.begin(current, version), TransactionAnswer::Added);
+        assert_eq!(bench.begin(current, version), TransactionResponse::Added);
         let answer = bench.end(current, true, version);
         let next = if version == 2 { of(SPARE + 1, 0) } else { current };
-        assert_eq!(answer, TransactionAnswer::Producer(next));
+        assert_eq!(answer, TransactionResponse::Producer(next));
         let marker = &bench.orders[0];
         assert_eq!(marker.producer.id, SPARE, "the marker uses the old producer id, as the records do");
         assert_eq!(marker.producer.epoch, if version == 2 { i16::MAX } else { i16::MAX - 1 });
@@ -223,14 +225,14 @@ fn epochs_run_out() {
         if version == 2 {
             assert_eq!(
                 bench.end(current, true, 2),
-                TransactionAnswer::Producer(next),
+                TransactionResponse::Producer(next),
                 "a retry gets the same response"
             );
         }
         let again = bench.init(None);
         assert_eq!(
             again,
-            TransactionAnswer::Producer(of(
+            TransactionResponse::Producer(of(
                 if version == 2 { SPARE + 1 } else { SPARE },
                 i16::from(version == 2)
             ))
@@ -242,18 +244,18 @@ fn epochs_run_out() {
 fn partitions_are_added_and_verified() {
     let (mut bench, known) = in_state(State::Ongoing, 1);
     let written = bench.log.len();
-    assert_eq!(bench.begin(known, 1), TransactionAnswer::Added);
+    assert_eq!(bench.begin(known, 1), TransactionResponse::Added);
     assert_eq!(bench.log.len(), written, "the partitions are already in the transaction");
-    let ask = |partition| TransactionQuestion::Verify {
+    let ask = |partition| TransactionOperation::Verify {
         producer: known,
         partitions: vec![("t".into(), 0), ("t".into(), partition)],
     };
-    assert_eq!(bench.ask(ask(1)), TransactionAnswer::Verified(vec![true, true]));
-    assert_eq!(bench.ask(ask(2)), TransactionAnswer::Verified(vec![true, false]));
+    assert_eq!(bench.ask(ask(1)), TransactionResponse::Verified(vec![true, true]));
+    assert_eq!(bench.ask(ask(2)), TransactionResponse::Verified(vec![true, false]));
     let unknown =
-        TransactionQuestion::Add { producer: known, partitions: vec![("nowhere".into(), 0)], version: 1 };
-    assert_eq!(bench.ask(unknown), TransactionAnswer::Refused(ErrorCode::UnknownTopicOrPartition));
+        TransactionOperation::Add { producer: known, partitions: vec![("nowhere".into(), 0)], version: 1 };
+    assert_eq!(bench.ask(unknown), TransactionResponse::Refused(ErrorCode::UnknownTopicOrPartition));
     bench.end(known, true, 1);
-    let soon = TransactionAnswer::Refused(ErrorCode::ConcurrentTransactions);
+    let soon = TransactionResponse::Refused(ErrorCode::ConcurrentTransactions);
     assert_eq!((bench.begin(known, 1), bench.ask(ask(1))), (soon.clone(), soon));
 }

@@ -29,7 +29,7 @@ use crate::state::{Change, MetadataState, Partition, Topic};
 
 /// Maximum number of joining nodes whose addresses are remembered. No more nodes than this are expected to
 /// join at once.
-const GUESTS_MAX: usize = 64;
+const JOINING_NODES_MAX: usize = 64;
 
 /// Builds the snapshots. There is one per node, on shard 0.
 #[derive(Debug)]
@@ -227,7 +227,7 @@ impl SnapshotBuilder {
     pub fn guest_known(&mut self, node: NodeId, raft: Endpoint) {
         let known = self.working.brokers.get(&node).and_then(|broker| broker.raft.as_ref());
         let guests = &self.working.guests;
-        if guests.get(&node).or(known) == Some(&raft) || guests.len() >= GUESTS_MAX {
+        if guests.get(&node).or(known) == Some(&raft) || guests.len() >= JOINING_NODES_MAX {
             return;
         }
         Arc::make_mut(&mut self.working.guests).insert(node, raft);
@@ -238,7 +238,7 @@ impl SnapshotBuilder {
     #[must_use]
     pub fn has_no_room_for_guest(&self, node: NodeId) -> bool {
         let Snapshot { guests, brokers, .. } = &self.working;
-        guests.len() >= GUESTS_MAX && !guests.contains_key(&node) && !brokers.contains_key(&node)
+        guests.len() >= JOINING_NODES_MAX && !guests.contains_key(&node) && !brokers.contains_key(&node)
     }
 
     /// Records the shard count of another node.

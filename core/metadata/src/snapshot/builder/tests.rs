@@ -8,7 +8,7 @@ use chronik_wal_format::layout::shard_of;
 use chronik_wal_format::types::{LeaderEpoch, PeerId, RaftGroupId, ShardId};
 
 use super::*;
-use crate::command::{Command, PartitionPlacement};
+use crate::command::{Command, PartitionAssignment};
 
 fn create(number: u64, name: &str) -> Command {
     let replicas = vec![Replica { node: NodeId(1), peer: PeerId(number) }];
@@ -16,7 +16,7 @@ fn create(number: u64, name: &str) -> Command {
         id: Uuid::from_u128(u128::from(number)),
         name: name.to_owned(),
         configs: ConfigMap::new(),
-        partitions: vec![PartitionPlacement { group: RaftGroupId(number), replicas, first_leader: None }],
+        partitions: vec![PartitionAssignment { group: RaftGroupId(number), replicas, first_leader: None }],
     }
 }
 

@@ -138,7 +138,7 @@ impl ClientRequests {
             empty_so_far &= outcome.records.is_empty();
             outcomes.push(outcome);
         }
-        let unsure = self.beyond_what_is_sure(context, &slice, &outcomes);
+        let unsure = self.groups_needing_quorum_check(context, &slice, &outcomes);
         if !unsure.is_empty() {
             let request = match rack {
                 Some(rack) => Request::FetchFrom { slice, rack },
@@ -174,7 +174,7 @@ impl ClientRequests {
     /// Returns the Raft groups for which the fetch offset is beyond the log end while this leader lacks
     /// quorum contact. The client may have read higher offsets from a newer leader, and OFFSET_OUT_OF_RANGE
     /// would make it reset its position (core/docs/safety.md, rule 23).
-    fn beyond_what_is_sure(
+    fn groups_needing_quorum_check(
         &self,
         context: &ShardContext,
         slice: &FetchSlice,

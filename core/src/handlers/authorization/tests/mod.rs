@@ -114,7 +114,7 @@ fn required_permissions_are_sufficient() {
         let access = client_with(rule.needs, &["mine"]);
         let request = (rule.ask)(version, &["mine"]);
         match judge(&access, world.builder.current(), version, request.clone()) {
-            Judged::Allowed(allowed) => assert_eq!(allowed, request),
+            AuthorizationResult::Allowed(allowed) => assert_eq!(allowed, request),
             other => panic!("{} {version}: {other:?}", rule.api.name()),
         }
     });
@@ -139,8 +139,8 @@ fn each_missing_permission_gives_its_error() {
                 let refusal = |world: &World| {
                     let request = (rule.ask)(version, &["mine"]);
                     match judge(&access, world.builder.current(), version, request) {
-                        Judged::Refused(Some(answer)) => answer,
-                        Judged::Partly(left, answer) => {
+                        AuthorizationResult::Refused(Some(answer)) => answer,
+                        AuthorizationResult::Partly(left, answer) => {
                             assert!(!format!("{left:?}").contains("mine"), "{at}: {left:?}");
                             answer
                         }
@@ -177,7 +177,7 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
             return;
         }
         let access = client_with(rule.needs, &["mine"]);
-        let Judged::Partly(request, refused) = ask(&access, &["mine", "theirs"]) else {
+        let AuthorizationResult::Partly(request, refused) = ask(&access, &["mine", "theirs"]) else {
             // These requests have a single key, or are atomic.
             assert!(
                 matches!(rule.api.name(), "FindCoordinator" | "AddPartitionsToTxn"),
@@ -189,11 +189,13 @@ fn partly_authorized_request_continues_with_its_allowed_part() {
         assert_eq!(request, (rule.ask)(version, &["mine"]), "{}", rule.api.name());
         // Use the response for a client without permissions in place of the handler's response.
         let nobody = client_with(&rule.needs[..rule.needs.len() - 1], &[]);
-        let (Judged::Refused(Some(answer)) | Judged::Partly(_, answer)) = ask(&nobody, &["mine"]) else {
+        let (AuthorizationResult::Refused(Some(answer)) | AuthorizationResult::Partly(_, answer)) =
+            ask(&nobody, &["mine"])
+        else {
             panic!("{}", rule.api.name());
         };
         let both = finish(&Access::to_everything(), answer, Some(refused));
-        let (Judged::Refused(Some(expected)) | Judged::Partly(_, expected)) =
+        let (AuthorizationResult::Refused(Some(expected)) | AuthorizationResult::Partly(_, expected)) =
             ask(&nobody, &["mine", "theirs"])
         else {
             panic!("{}", rule.api.name());
@@ -210,7 +212,11 @@ fn everything_is_allowed_unless_acls_are_enforced() {
         for_each_rule(|rule, version| {
             let request = (rule.ask)(version, &["mine", "theirs"]);
             let judged = judge(&access, world.builder.current(), version, request.clone());
-            assert!(matches!(judged, Judged::Allowed(allowed) if allowed == request), "{}", rule.api.name());
+            assert!(
+                matches!(judged, AuthorizationResult::Allowed(allowed) if allowed == request),
+                "{}",
+                rule.api.name()
+            );
         });
     }
 }
@@ -222,8 +228,14 @@ fn a_producer_that_may_write_to_one_topic_gets_its_id() {
         let request = Request::InitProducerId(InitProducerIdRequest::default().with_transactional_id(None));
         judge(&client(rights), World::new().builder.current(), 5, request)
     };
-    assert!(matches!(ask(&[(Operation::Write, ResourceType::Topic, "mine")]), Judged::Allowed(_)));
-    assert!(matches!(ask(&[(Operation::Read, ResourceType::Topic, "mine")]), Judged::Refused(_)));
+    assert!(matches!(
+        ask(&[(Operation::Write, ResourceType::Topic, "mine")]),
+        AuthorizationResult::Allowed(_)
+    ));
+    assert!(matches!(
+        ask(&[(Operation::Read, ResourceType::Topic, "mine")]),
+        AuthorizationResult::Refused(_)
+    ));
 }
 
 #[test]
@@ -235,7 +247,7 @@ fn delete_topics_errors_reveal_only_what_the_client_may_describe() {
         6,
         request,
     ) {
-        Judged::Refused(Some(Response::DeleteTopics(answer))) => {
+        AuthorizationResult::Refused(Some(Response::DeleteTopics(answer))) => {
             let row = answer.responses.into_iter().next().unwrap();
             (row.error_code, row.name.map(|name| name.to_string()))
         }

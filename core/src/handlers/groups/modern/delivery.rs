@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_net::codec::modern::{
-    Acknowledgement, Delivery, LeaderNode, ModernRequest, ModernResponse, Receipt, ShareAcknowledgeAnswer,
-    ShareFetch, ShareFetchAnswer, ShareTopic,
+    Acknowledgement, Delivery, LeaderNode, ModernRequest, ModernResponse, Receipt, ShareAcknowledgeResponse,
+    ShareFetch, ShareFetchResponse, ShareTopic,
 };
 use chronik_net::codec::{
     ApiKey, ErrorCode, Fault, RequestHeader, Response, TopicRef, Uuid, encode_response,
@@ -26,7 +26,7 @@ use chronik_security::acl::{Operation, ResourceType};
 use chronik_security::principal::Principal;
 use chronik_wal::types::{NodeId, ShardId};
 
-use super::check_turned_on;
+use super::check_enabled;
 use super::sessions::{CLOSES, OPENS, Session};
 use crate::coordinator::modern::Kind;
 use crate::coordinator::share::MEMBER_ID_BYTES_MAX;
@@ -37,7 +37,7 @@ use crate::handlers::context::{Connection, HandlerContext, resolve};
 use crate::handlers::dispatch::{Later, Outcome, frame};
 use crate::handlers::gather::{First, first, slice_for};
 use crate::handlers::meter::Meter;
-use crate::handlers::users::login::TURNED_AWAY;
+use crate::handlers::users::login::STALE_ACLS_REASON;
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 use crate::shard::message::{Reply, Request};
@@ -88,10 +88,10 @@ pub fn start(
                 let is_withheld = |client: &Waiting| {
                     client
                         .changed_access(&context, api.name())
-                        .is_some_and(|access| !plan.may_have(&access, &snapshot))
+                        .is_some_and(|access| !plan.may_read_acquired(&access, &snapshot))
                 };
                 if client.is_some_and(|client| client.is_turned_away(&context) || is_withheld(&client)) {
-                    return Outcome::Refuse(TURNED_AWAY);
+                    return Outcome::Refuse(STALE_ACLS_REASON);
                 }
                 meter.delivered(
                     plan.rows.values().flat_map(|row| &row.records.0).map(bytes::Bytes::len).sum(),
@@ -156,7 +156,7 @@ fn enter(
     request: &ShareFetch,
 ) -> Result<Arc<Session>, Fault> {
     let (snapshot, invalid) = (context.router.snapshot(), |why| Fault::new(ErrorCode::InvalidRequest, why));
-    check_turned_on(&snapshot, Kind::Share)?;
+    check_enabled(&snapshot, Kind::Share)?;
     let group = request.group_id.clone().ok_or_else(|| invalid("The request has no group id."))?;
     authorization::check_group(access, Operation::Read, &group)?;
     let member = request.member_id.clone().filter(|id| (1..=MEMBER_ID_BYTES_MAX).contains(&id.len()));
@@ -334,7 +334,7 @@ impl Plan {
 
     /// Returns whether the client may still read the records that it acquired, after the ACLs changed during
     /// the wait.
-    fn may_have(&self, access: &Access, snapshot: &Snapshot) -> bool {
+    fn may_read_acquired(&self, access: &Access, snapshot: &Snapshot) -> bool {
         let mut with_records = self.rows.iter().filter(|(_, row)| !row.acquired.is_empty());
         with_records.all(|((topic_id, _), _)| may_read(access, snapshot, topic_id))
     }
@@ -353,7 +353,7 @@ impl Plan {
         let nodes = nodes.collect();
         if api == ApiKey::ShareFetch {
             let topics = by_topic(self.rows, |partition, row| Delivery { partition, ..row });
-            return ModernResponse::ShareFetch(ShareFetchAnswer {
+            return ModernResponse::ShareFetch(ShareFetchResponse {
                 lock_timeout_ms,
                 topics,
                 nodes,
@@ -365,7 +365,7 @@ impl Plan {
             fault: row.acknowledge_fault,
             leader: row.leader,
         });
-        ModernResponse::ShareAcknowledge(ShareAcknowledgeAnswer {
+        ModernResponse::ShareAcknowledge(ShareAcknowledgeResponse {
             lock_timeout_ms,
             topics,
             nodes,

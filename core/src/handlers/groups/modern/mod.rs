@@ -19,14 +19,15 @@ use std::sync::Arc;
 use chronik_net::codec::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use chronik_net::codec::messages::{CreateTopicsRequest, TopicName};
 use chronik_net::codec::modern::{
-    DescribeGroups, DescribeShareOffsets, InternalTopic, ModernRequest, ModernResponse, Status, StreamsAnswer,
+    DescribeGroups, DescribeShareOffsets, InternalTopic, ModernRequest, ModernResponse, Status,
+    StreamsHeartbeatResponse,
 };
 use chronik_net::codec::{ErrorCode, Fault, RequestHeader, Response, StrBytes, encode_response, sentence};
 use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, ResourceType};
 use chronik_wal::types::RaftGroupId;
 
-use crate::coordinator::modern::{Kind, Renewal, TopicSight};
+use crate::coordinator::modern::{Kind, Renewal, TopicVisibility};
 use crate::coordinator::{GroupResponse, RequestKind};
 use crate::handlers::authorization::modern as authorization;
 use crate::handlers::cluster::metadata_changes::ask;
@@ -52,7 +53,7 @@ pub fn start(
 ) -> ControlFlow<Outcome, Later> {
     let (access, snapshot) = (connection.access(context, header.api.name()), context.router.snapshot());
     let renewal = Renewal::of(&request, header.client_id.as_deref().unwrap_or_default(), &connection.host);
-    let Some(renewal) = renewal.filter(|_| check_turned_on(&snapshot, kind_of(&request)).is_ok()) else {
+    let Some(renewal) = renewal.filter(|_| check_enabled(&snapshot, kind_of(&request)).is_ok()) else {
         let (context, caller, meter) = (context.clone(), Caller::new(&header, connection), meter.clone());
         return Continue(Box::pin(async move {
             encode(&header, &meter, answer(&context, &caller, &access, &meter, *request).await)
@@ -100,13 +101,13 @@ async fn answer(
     meter: &Meter,
     request: ModernRequest,
 ) -> ModernResponse {
-    if let Err(fault) = check_turned_on(&context.router.snapshot(), kind_of(&request)) {
+    if let Err(fault) = check_enabled(&context.router.snapshot(), kind_of(&request)) {
         return request.refused(fault);
     }
     let Some((none, each)) = split(&request) else {
         let mut response = one(context, caller, access, request).await;
         if let ModernResponse::StreamsGroupHeartbeat(answer) = &mut response {
-            make_internal_topics(context, access, meter, answer).await;
+            create_internal_topics(context, access, meter, answer).await;
         }
         return response;
     };
@@ -168,8 +169,10 @@ fn ask_coordinator(
     group: &str,
     request: ModernRequest,
 ) -> impl Future<Output = ModernResponse> + use<> {
-    let (request, sight) =
-        (Arc::new(request), access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicSight>));
+    let (request, sight) = (
+        Arc::new(request),
+        access.is_limited().then(|| Arc::new(access.clone()) as Arc<dyn TopicVisibility>),
+    );
     let answer = groups::send(context, group, caller.request(RequestKind::Modern(request.clone(), sight)));
     async move {
         match answer.await {
@@ -187,7 +190,7 @@ fn kind_of(request: &ModernRequest) -> Kind {
     }
 }
 
-fn check_turned_on(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
+fn check_enabled(snapshot: &Snapshot, kind: Kind) -> Result<(), Fault> {
     let why = if snapshot.features.group_versions[kind as usize] == 0 {
         format!(
             "{} is 0: it was turned off, or not every node of the cluster has been upgraded and is up.",
@@ -229,11 +232,11 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
 
 /// Creates the missing internal topics of a streams application, using the member's permissions and quota. A
 /// failure is reported in the status of the response.
-async fn make_internal_topics(
+async fn create_internal_topics(
     context: &Rc<HandlerContext>,
     access: &Access,
     meter: &Meter,
-    answer: &mut StreamsAnswer,
+    answer: &mut StreamsHeartbeatResponse,
 ) {
     let topics = std::mem::take(&mut answer.missing_topics.0);
     let Some(status) =

@@ -22,12 +22,12 @@ use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
 use chronik_wal::partition::{PartitionIdentity, PartitionLog};
 use chronik_wal::recovery::RecoveredGroup;
-use chronik_wal::reshard::{Mended, finish_switch, mend};
+use chronik_wal::reshard::{RepairedGroup, finish_switch, mend};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use uuid::Uuid;
 
-use super::prefix::{Prefix, TERM_LEAP};
+use super::prefix::{Prefix, TERM_INCREASE};
 use super::{Repair, RepairError, load_identity, shard_of};
 use crate::metadata::command::{Command, MetadataReplica, Replica};
 use crate::metadata::image;
@@ -137,7 +137,7 @@ impl Recovery<'_> {
                 let fresh = Replica { node, peer: state.next_ids().1 };
                 let prefix = self.prefix(&name, group, own.peer)?;
                 let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last);
-                place_alone(&mut state, topic.id, index, (fresh, last));
+                assign_sole_replica(&mut state, topic.id, index, (fresh, last));
                 self.survey.kept += 1;
                 if let Some(prefix) = prefix {
                     self.go_on(name, prefix, fresh.peer);
@@ -172,7 +172,7 @@ impl Recovery<'_> {
         }
         prefix.become_sole_voter(peer);
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
-        let mended = Mended { state: prefix.state, flushed, entries: prefix.entries };
+        let mended = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
         self.repair.mended.insert(name.group, mended);
         self.repair.files.extend(prefix.files.map(|files| (name, files)));
     }
@@ -183,7 +183,7 @@ impl Recovery<'_> {
         if let Some(reason) = &prefix.damage {
             self.survey.damaged.push((metadata_identity().directory_name(), reason.clone()));
         }
-        let peer = go_alone(&mut state, &self.identity);
+        let peer = remove_other_nodes(&mut state, &self.identity);
         let last_term = prefix.last_term();
         prefix.become_sole_voter(peer);
         let mut group = prefix.state;
@@ -194,7 +194,7 @@ impl Recovery<'_> {
             base_offset: prefix.next_offset,
         };
         group.snapshot_data = image::encode(&state).into();
-        let mended = Mended { state: group, flushed: None, entries: Vec::new() };
+        let mended = RepairedGroup { state: group, flushed: None, entries: Vec::new() };
         self.repair.mended.insert(RaftGroupId::METADATA, mended);
     }
 }
@@ -208,7 +208,7 @@ impl Prefix {
     }
 
     fn become_sole_voter(&mut self, peer: PeerId) {
-        self.state.hard.term = Term(self.known_term.0 + TERM_LEAP);
+        self.state.hard.term = Term(self.known_term.0 + TERM_INCREASE);
         self.state.peer = peer;
         self.state.configuration = sole_voter_configuration(peer);
         // This configuration supersedes all membership changes in the log, committed or not.
@@ -223,14 +223,19 @@ fn apply(state: &mut MetadataState, command: &Command) {
 
 /// Makes `replica` the partition's only replica. The new Raft configuration supersedes all membership changes
 /// in the partition's Raft log, and replicas that join later start from that configuration.
-fn place_alone(state: &mut MetadataState, id: Uuid, partition: i32, (replica, index): (Replica, RaftIndex)) {
+fn assign_sole_replica(
+    state: &mut MetadataState,
+    id: Uuid,
+    partition: i32,
+    (replica, index): (Replica, RaftIndex),
+) {
     let replicas = vec![replica];
     apply(state, &Command::PlaceReplicas { id, partition, replicas: replicas.clone() });
     apply(state, &Command::CompletePlacement { id, partition, replicas, index });
 }
 
 /// Removes all other nodes from the cluster. Returns this node's new peer id in the metadata quorum.
-fn go_alone(state: &mut MetadataState, identity: &Identity) -> PeerId {
+fn remove_other_nodes(state: &mut MetadataState, identity: &Identity) -> PeerId {
     let (node, peer) = (identity.node, state.next_ids().1);
     let directory = Uuid::from_bytes(identity.directory);
     let replicas = vec![MetadataReplica { node, peer, directory }];

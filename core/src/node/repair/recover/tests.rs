@@ -14,7 +14,7 @@ use chronik_wal::types::{KafkaOffset, RaftIndex};
 use super::super::tests::{CLUSTER, DATA, NODE, batch, empty, flush, identity, recovered, wal_config};
 use super::*;
 use crate::config::endpoint::Endpoint;
-use crate::metadata::command::{self, PartitionPlacement};
+use crate::metadata::command::{self, PartitionAssignment};
 
 /// The Raft groups of `orders`. This node has replicas of the first two only.
 const GROUPS: [RaftGroupId; 3] = [RaftGroupId(1), RaftGroupId(2), RaftGroupId(3)];
@@ -56,7 +56,7 @@ fn node_of_three() -> SimDisk {
         };
         let replicas: Vec<Replica> = nodes.iter().map(&mut replica).collect();
         own.push(replicas.iter().map(|replica| replica.peer.0).collect::<Vec<_>>());
-        PartitionPlacement { group, replicas, first_leader: None }
+        PartitionAssignment { group, replicas, first_leader: None }
     };
     let partitions =
         vec![placed(GROUPS[0], &[1, 2, 3]), placed(GROUPS[1], &[1, 3]), placed(GROUPS[2], &[2, 3])];
@@ -143,7 +143,7 @@ fn each_replica_becomes_sole_voter_with_a_new_peer_id_and_all_its_entries() {
             "all entries must be kept, including those that were not known to be committed"
         );
         assert_eq!(state.hard.commit, RaftIndex(7));
-        assert!(state.hard.term.0 >= 3 + TERM_LEAP && state.hard.vote == PeerId(0));
+        assert!(state.hard.term.0 >= 3 + TERM_INCREASE && state.hard.vote == PeerId(0));
         assert!(state.peer > was.peer, "the replica must get a new peer id");
         assert_eq!(chronik_raft::voters(&state.configuration), Some(vec![state.peer]));
         assert_eq!(

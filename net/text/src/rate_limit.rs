@@ -11,12 +11,12 @@ const SILENCE_MS: u64 = 10_000;
 
 /// The rate limit for one warning.
 #[derive(Debug, Default)]
-pub struct Seldom {
+pub struct LogRateLimit {
     /// Earliest time of the next warning, in monotonic milliseconds.
     next_ms: AtomicU64,
 }
 
-impl Seldom {
+impl LogRateLimit {
     /// Whether to log the warning now. If this returns true, the caller is expected to log it.
     pub fn is_due(&self) -> bool {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn allows_the_first_warning_and_then_one_per_interval() {
-        let seldom = Seldom::default();
+        let seldom = LogRateLimit::default();
         let spoken = (5..30_005).filter(|now_ms| seldom.is_due_at(*now_ms));
         assert_eq!(spoken.collect::<Vec<u64>>(), [5, 10_005, 20_005]);
     }
