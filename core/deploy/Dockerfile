@@ -9,11 +9,11 @@ WORKDIR /src
 COPY . .
 # For `chronik-server version`: --build-arg GIT_COMMIT=$(git rev-parse --short=12 HEAD)
 ARG GIT_COMMIT
-RUN cargo build --release --locked --package chronik-core --bin chronik-server
+RUN CARGO_PROFILE_DIST_DEBUG=0 cargo build --profile dist --locked --package chronik-core --bin chronik-server
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 999 --home-dir /var/lib/chronik --create-home --shell /usr/sbin/nologin chronik
-COPY --from=build /src/target/release/chronik-server /usr/local/bin/chronik-server
+COPY --from=build /src/target/dist/chronik-server /usr/local/bin/chronik-server
 USER chronik
 WORKDIR /var/lib/chronik
 # Kafka, other nodes, admin. Everything is set by CHRONIK_* variables; a node file works as well (CHRONIK_CONFIG).

@@ -112,7 +112,7 @@ fn the_image_runs_our_command_line() {
     let text = deployed("Dockerfile");
     assert!(text.contains("FROM rust:") && text.contains("AS build"));
     assert!(
-        text.contains("COPY --from=build /src/target/release/chronik-server /usr/local/bin/chronik-server")
+        text.contains("COPY --from=build /src/target/dist/chronik-server /usr/local/bin/chronik-server")
     );
     assert!(text.contains("ENTRYPOINT [\"chronik-server\"]\nCMD [\"start\"]"));
     let cli = Cli::try_parse_from(["chronik-server", "start"]).unwrap();

@@ -377,8 +377,8 @@ fn build(package: &str, binary: &str) -> PathBuf {
     }
     command.args(["build", "--quiet", "--locked", "--package", package, "--bin", binary]);
     command.arg("--target-dir").arg(directory.parent().expect("a profile is in the target directory"));
-    if directory.file_name().is_some_and(|name| name == "release") {
-        command.arg("--release");
+    if let Some(profile) = directory.file_name().filter(|name| *name != "debug") {
+        command.arg("--profile").arg(profile);
     }
     let status = command.status().expect("cargo starts");
     assert!(status.success(), "{binary} does not build");

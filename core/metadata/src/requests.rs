@@ -4,7 +4,7 @@
 //! Variants that wrap a Kafka message are sent between nodes in Kafka's encoding, in the version given here.
 //! The others are sent as JSON (`forward/mod.rs`). To add a request, add its variants to
 //! [`ControllerRequest`] and [`ControllerReply`], its rows to the two tables in `forward/mod.rs`, and its
-//! plan to `shard/controller/requests.rs`.
+//! plan to `core/shard/src/controller/requests.rs`.
 
 use chronik_net_codec::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, AlterClientQuotasRequest, AlterClientQuotasResponse,

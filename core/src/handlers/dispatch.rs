@@ -4,7 +4,7 @@
 //! snapshot gets its response immediately. For a request that needs the shard that owns a partition, a future
 //! is returned.
 //!
-//! Invariant: handlers act only on authorized resources. The `rights` module first removes the unauthorized
+//! Invariant: handlers act only on authorized resources. The `authorization` module first removes the unauthorized
 //! parts of a request. The handlers for Produce, Fetch, Metadata and similar APIs authorize each topic
 //! themselves.
 

@@ -46,7 +46,7 @@ const IDLE: Duration = Duration::from_secs(15);
 fn main() {
     let arguments = Arguments::parse();
     if cfg!(debug_assertions) {
-        refuse("a debug build is too slow to measure; run bench/compare, which uses a release build");
+        refuse("a debug build is too slow to measure; run bench/compare, which uses an optimised build");
     }
     if arguments.nodes == 2 {
         refuse("--nodes must be 1 or 3; two nodes tolerate no more failures than one");

@@ -1,7 +1,7 @@
 //! Assigns brokers, Raft group ids and peer ids to new partitions, and reports Kafka's errors. Pure; part of
 //! the controller.
 //!
-//! `metadata/placement` makes the choices. This module determines which brokers are eligible, and caches the
+//! `crate::placement` makes the choices. This module determines which brokers are eligible, and caches the
 //! cluster's [`Load`] between requests so that a creation does not recount all partitions.
 
 use std::collections::BTreeSet;

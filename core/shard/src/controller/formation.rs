@@ -1,5 +1,5 @@
 //! Creates this node's replica of the metadata Raft group, by forming a new cluster or joining an existing
-//! one (`metadata/bootstrap.rs` decides which).
+//! one (`core/metadata/src/bootstrap.rs` decides which).
 //!
 //! Shard 0 only. A restart during this procedure is harmless: either Raft group 0 is already durable and the
 //! procedure is complete, or nothing has changed.

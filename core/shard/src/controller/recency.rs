@@ -1,6 +1,6 @@
 //! Checks metadata freshness: whether this node may have missed changes to ACLs or users. Shard 0 asks the
 //! members of the metadata quorum where their logs end (a "survey"). From the responses, it tells all shards
-//! until when they may rely on the published metadata (`metadata/recency.rs`).
+//! until when they may rely on the published metadata (`core/metadata/src/recency.rs`).
 //!
 //! Shard 0 only, and only if authorization is enabled. Invariant: only published metadata is confirmed as
 //! fresh.

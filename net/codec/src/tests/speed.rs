@@ -1,4 +1,4 @@
-//! Benchmarks without assertions: `cargo test -p chronik-net --release codec::tests::speed -- --ignored
+//! Benchmarks without assertions: `cargo test -p chronik-net-codec --release tests::speed -- --ignored
 //! --nocapture --test-threads 1`.
 
 use super::super::*;

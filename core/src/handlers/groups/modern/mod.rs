@@ -1,6 +1,6 @@
 //! The APIs of consumer groups (KIP-848), share groups and streams groups. Runs on the connection's shard.
 //!
-//! This file sends requests to the group coordinators, one group at a time. The `rights` module defines the
+//! This file sends requests to the group coordinators, one group at a time. The `authorization` module defines the
 //! permissions that each request needs. The `sessions` and `delivery` modules serve ShareFetch and
 //! ShareAcknowledge, which go to partition leaders.
 //!
