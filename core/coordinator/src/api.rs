@@ -1,7 +1,7 @@
 //! The input and output of a group coordinator: requests, responses, appends, settings.
 
-use chronik_net_codec::ErrorCode;
 use chronik_net_codec::modern::{ModernRequest, ModernResponse};
+use chronik_net_codec::{ErrorCode, STRING_BYTES_MAX};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
@@ -28,7 +28,6 @@ use super::offsets::{in_transaction, plain_commit};
 use super::records::Record;
 use super::share::ShareMessage;
 use super::transaction::{ProducerEpoch, WriteMarkerRequest};
-use super::wire::STRING_BYTES_MAX;
 
 /// Maximum number of protocols that a member may offer. Clients offer one to three. The limit exists because
 /// each protocol is compared with those of all other members.

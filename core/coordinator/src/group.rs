@@ -18,7 +18,7 @@ use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use super::Name;
 use super::member::Member;
 use super::records::GroupValue;
-use super::wire::Reader;
+use super::wire::record_reader;
 
 /// The protocol type of consumers, the only type whose member metadata the coordinator parses.
 pub(super) const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
@@ -326,12 +326,12 @@ impl Group {
 /// Parses the topics of a consumer subscription. Every version starts with the fields of version 0: version,
 /// topics.
 fn subscription_topics(metadata: &[u8]) -> Option<Vec<Name>> {
-    let mut reader = Reader::new(metadata);
+    let mut reader = record_reader(metadata);
     let version = reader.i16().ok()?;
     if version < 0 {
         return None;
     }
     // Each topic name takes at least its two length bytes.
-    let count = reader.array_count(false, 2).ok()?;
-    (0..count).map(|_| reader.string(false).ok()).collect()
+    let count = reader.array_length(2).ok()?;
+    (0..count).map(|_| reader.string().ok().map(Name::from)).collect()
 }

@@ -100,6 +100,11 @@ impl<'a> Reader<'a> {
         Self { bytes, flexible: true, limits: Limits { elements_left: bytes.len(), ..Limits::FULL } }
     }
 
+    /// Sets whether subsequent reads use the compact forms.
+    pub fn set_flexible(&mut self, flexible: bool) {
+        self.flexible = flexible;
+    }
+
     /// Bytes not read yet.
     #[must_use]
     pub fn left(&self) -> usize {

@@ -5,7 +5,7 @@
 //! every member keeps its assignment.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_net_codec::{ErrorCode, Fault};
+use chronik_net_codec::{ErrorCode, Fault, Reader, WireError};
 use chronik_wal_format::planted::{Bug, is_planted};
 use kafka_protocol::ResponseError;
 
@@ -15,9 +15,9 @@ use super::member::{Current, Member, Profile, Source, Units, listed};
 use super::records::Classic;
 use crate::group::{CONSUMER_PROTOCOL_TYPE, Group, State};
 use crate::member::Member as ClassicMember;
-use crate::records::{GroupValue, RecordError};
+use crate::records::GroupValue;
 use crate::store::Change;
-use crate::wire::{Reader, put_string};
+use crate::wire::{put_string, record_reader};
 use crate::{GroupCoordinator, Name, Topics};
 
 /// The highest supported version of classic consumer subscriptions and assignments.
@@ -95,7 +95,7 @@ impl GroupCoordinator {
         let subscription = Subscription::decode(metadata, &*self.topics).map_err(|_| UNREADABLE)?;
         let mut owned = Units::new();
         if !member.assignment.is_empty() {
-            let mut reader = Reader::new(&member.assignment);
+            let mut reader = record_reader(&member.assignment);
             owned =
                 reader.i16().and_then(|_| partitions(&mut reader, &*self.topics)).map_err(|_| UNREADABLE)?;
             if reader.i32().is_ok_and(|user_data_bytes| user_data_bytes > 0) {
@@ -194,21 +194,18 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    pub fn decode(metadata: &[u8], topics: &dyn Topics) -> Result<Self, RecordError> {
-        let mut reader = Reader::new(metadata);
+    pub fn decode(metadata: &[u8], topics: &dyn Topics) -> Result<Self, WireError> {
+        let mut reader = record_reader(metadata);
         let version = reader.i16()?;
-        let topic_names =
-            (0..reader.array_count(false, 2)?).map(|_| reader.string(false)).collect::<Result<_, _>>()?;
+        let count = reader.array_length(2)?;
+        let topic_names = (0..count).map(|_| reader.string().map(Name::from)).collect::<Result<_, _>>()?;
         let user_data_bytes = reader.i32()?;
         reader.take(usize::try_from(user_data_bytes).unwrap_or(0))?;
         // Some clients declare version 1 but omit the owned partitions.
-        let owned = if version >= 1 && reader.remaining() > 0 {
-            partitions(&mut reader, topics)?
-        } else {
-            Units::new()
-        };
+        let has_owned = version >= 1 && reader.left() > 0;
+        let owned = if has_owned { partitions(&mut reader, topics)? } else { Units::new() };
         let rack_id = if version >= 3 {
-            reader.i32().and_then(|_generation| reader.nullable_string(false))?
+            reader.i32().and_then(|_generation| reader.nullable_string())?.map(Name::from)
         } else {
             None
         };
@@ -217,11 +214,11 @@ impl Subscription {
 }
 
 /// Reads a list of partitions by topic name, skipping those that do not exist.
-fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, RecordError> {
+fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, WireError> {
     let mut units = Units::new();
-    for _ in 0..reader.array_count(false, 6)? {
-        let topic = topics.topic(&reader.string(false)?);
-        for _ in 0..reader.array_count(false, 4)? {
+    for _ in 0..reader.array_length(6)? {
+        let topic = topics.topic(reader.string()?);
+        for _ in 0..reader.array_length(4)? {
             let number = reader.i32()?;
             units.extend(
                 topic
@@ -237,7 +234,7 @@ fn partitions(reader: &mut Reader<'_>, topics: &dyn Topics) -> Result<Units, Rec
 /// Encodes a classic member's assignment, using the version of its subscription.
 pub(super) fn encode_assignment(member: &Member, topics: &dyn Topics) -> Bytes {
     let first = member.profile.classic.iter().flat_map(|classic| &classic.protocols).next();
-    let version = first.and_then(|first| Reader::new(&first.metadata).i16().ok()).unwrap_or(0);
+    let version = first.and_then(|first| record_reader(&first.metadata).i16().ok()).unwrap_or(0);
     let rows = listed(member.current.assigned.keys(), Source::topic).into_iter();
     let rows: Vec<_> =
         rows.filter_map(|row| Some((topics.topic_by_id(&row.of)?.name, row.partitions))).collect();

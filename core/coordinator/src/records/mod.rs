@@ -13,11 +13,15 @@
 //! never allocates more than the size of the input.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use chronik_net_codec::{Reader, WireError};
 use thiserror::Error;
 use uuid::Uuid;
 
 use super::Name;
-use super::wire::{Reader, put_bytes, put_compact_string, put_nullable_string, put_string, put_uvarint};
+use super::wire::{
+    count_error, put_bytes, put_compact_string, put_nullable_string, put_string, put_uvarint, read_bytes,
+    read_tags, record_reader,
+};
 
 const LEGACY_OFFSET_COMMIT_KEY: i16 = 0;
 const OFFSET_COMMIT_KEY: i16 = 1;
@@ -49,7 +53,7 @@ pub enum RecordError {
     UnexpectedNull,
     /// A value in the flexible encoding does not match its schema.
     #[error("the record cannot be read: {0}")]
-    Malformed(#[from] chronik_net_codec::WireError),
+    Malformed(#[source] WireError),
     /// The key's type is not one that this version knows.
     #[error("record type {0} is not known: it was written by a newer version")]
     UnknownKey(i16),
@@ -61,6 +65,18 @@ pub enum RecordError {
         /// The version of the value.
         version: i16,
     },
+}
+
+impl From<WireError> for RecordError {
+    fn from(error: WireError) -> Self {
+        match error {
+            WireError::TooShort { needed, left } => Self::Truncated { wanted: needed as usize, left },
+            WireError::NegativeLength(_) | WireError::OverlongVarint => Self::BadLength,
+            WireError::NotUtf8 => Self::BadText,
+            WireError::UnexpectedNull => Self::UnexpectedNull,
+            other => Self::Malformed(other),
+        }
+    }
 }
 
 /// A record to append to the partition.
@@ -162,14 +178,14 @@ impl RecordKey {
     /// # Errors
     /// If the key is corrupt or has a type that this version does not know.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = record_reader(bytes);
         match reader.i16()? {
             LEGACY_OFFSET_COMMIT_KEY | OFFSET_COMMIT_KEY => Ok(Self::Offset {
-                group: reader.string(false)?,
-                topic: reader.string(false)?,
+                group: reader.string()?.into(),
+                topic: reader.string()?.into(),
                 partition: reader.i32()?,
             }),
-            GROUP_METADATA_KEY => Ok(Self::Group { group: reader.string(false)? }),
+            GROUP_METADATA_KEY => Ok(Self::Group { group: reader.string()?.into() }),
             other => Err(RecordError::UnknownKey(other)),
         }
     }
@@ -200,28 +216,26 @@ impl OffsetAndMetadata {
     /// # Errors
     /// If the value is corrupt or has a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = record_reader(bytes);
         let version = reader.i16()?;
         if !(0..=4).contains(&version) {
             return Err(RecordError::UnknownValueVersion { key: OFFSET_COMMIT_KEY, version });
         }
+        reader.set_flexible(version >= 4);
         let offset = reader.i64()?;
         let leader_epoch = if version >= 3 { reader.i32()? } else { -1 };
-        let metadata = reader.string(version >= 4)?;
+        let metadata = reader.string()?.into();
         let commit_timestamp_ms = reader.i64()?;
         let expire = if version == 1 { reader.i64()? } else { -1 };
         // Version 1 has no topic id field, so the id is appended after Kafka's fields, where other readers
         // ignore it.
-        let mut topic_id =
-            if version == 1 { reader.u128().map_or(Uuid::nil(), Uuid::from_u128) } else { Uuid::nil() };
-        if version >= 4 {
-            reader.tagged_fields(|tag, field| {
-                if tag == 0 {
-                    topic_id = Uuid::from_u128(Reader::new(field).u128()?);
-                }
-                Ok(())
-            })?;
-        }
+        let mut topic_id = if version == 1 { reader.uuid().unwrap_or_default() } else { Uuid::nil() };
+        read_tags(&mut reader, |tag, field| {
+            if tag == 0 {
+                topic_id = field.uuid()?;
+            }
+            Ok(())
+        })?;
         let expire_timestamp_ms = (expire != -1).then_some(expire);
         Ok(Self { offset, leader_epoch, metadata, commit_timestamp_ms, expire_timestamp_ms, topic_id })
     }
@@ -265,25 +279,23 @@ impl GroupValue {
     /// # Errors
     /// If the value is corrupt or has a newer version.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = record_reader(bytes);
         let version = reader.i16()?;
         if !(0..=4).contains(&version) {
             return Err(RecordError::UnknownValueVersion { key: GROUP_METADATA_KEY, version });
         }
-        let flexible = version >= 4;
-        let protocol_type = reader.string(flexible)?;
+        reader.set_flexible(version >= 4);
+        let protocol_type = reader.string()?.into();
         let generation = reader.i32()?;
-        let protocol = reader.nullable_string(flexible)?;
-        let leader = reader.nullable_string(flexible)?;
+        let protocol = reader.nullable_string()?.map(Name::from);
+        let leader = reader.nullable_string()?.map(Name::from);
         let state_timestamp_ms = if version >= 2 { reader.i64()? } else { -1 };
-        let count = reader.array_count(flexible, MEMBER_BYTES_MIN)?;
+        let count = reader.array_length(MEMBER_BYTES_MIN).map_err(count_error)?;
         let mut members = Vec::with_capacity(count);
         for _ in 0..count {
             members.push(MemberValue::decode(&mut reader, version)?);
         }
-        if flexible {
-            reader.tagged_fields(|_, _| Ok(()))?;
-        }
+        read_tags(&mut reader, |_, _| Ok(()))?;
         Ok(Self { protocol_type, generation, protocol, leader, state_timestamp_ms, members })
     }
 
@@ -314,18 +326,15 @@ impl GroupValue {
 
 impl MemberValue {
     fn decode(reader: &mut Reader<'_>, version: i16) -> Result<Self, RecordError> {
-        let flexible = version >= 4;
-        let member_id = reader.string(flexible)?;
-        let group_instance_id = if version >= 3 { reader.nullable_string(flexible)? } else { None };
-        let client_id = reader.string(flexible)?;
-        let client_host = reader.string(flexible)?;
+        let member_id = reader.string()?.into();
+        let group_instance_id = if version >= 3 { reader.nullable_string()?.map(Name::from) } else { None };
+        let client_id = reader.string()?.into();
+        let client_host = reader.string()?.into();
         let rebalance_timeout_ms = if version >= 1 { reader.i32()? } else { -1 };
         let session_timeout_ms = reader.i32()?;
-        let subscription = reader.bytes(flexible)?;
-        let assignment = reader.bytes(flexible)?;
-        if flexible {
-            reader.tagged_fields(|_, _| Ok(()))?;
-        }
+        let subscription = read_bytes(reader)?;
+        let assignment = read_bytes(reader)?;
+        read_tags(reader, |_, _| Ok(()))?;
         Ok(Self {
             member_id,
             group_instance_id,

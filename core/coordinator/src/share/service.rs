@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::{Operation, ShareKey, ShareMessage, ShareState};
 use crate::records::{Record, RecordError};
-use crate::wire::{Reader, decode_value, encode_value, put_string};
+use crate::wire::{decode_value, encode_value, put_string, record_reader};
 use crate::{Action, AppendToken, CallId, Topics};
 
 /// Kafka's record type for a full state snapshot.
@@ -243,13 +243,12 @@ impl ShareCoordinator {
 }
 
 fn decode_key(bytes: &[u8]) -> Result<ShareKey, RecordError> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = record_reader(bytes);
     match reader.i16()? {
-        SNAPSHOT => Ok(ShareKey {
-            group: reader.string(false)?,
-            topic_id: Uuid::from_u128(reader.u128()?),
-            partition: reader.i32()?,
-        }),
+        SNAPSHOT => {
+            let group = reader.string()?.into();
+            Ok(ShareKey { group, topic_id: reader.uuid()?, partition: reader.i32()? })
+        }
         other => Err(RecordError::UnknownKey(other)),
     }
 }

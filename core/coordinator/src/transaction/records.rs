@@ -12,13 +12,14 @@
 use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use chronik_net_codec::Reader;
 use uuid::Uuid;
 
 use super::api::TopicPartition;
 use super::state::{State, TransactionValue};
 use crate::Name;
 use crate::records::RecordError;
-use crate::wire::{Reader, put_compact_string, put_string, put_uvarint};
+use crate::wire::{count_error, put_compact_string, put_string, put_uvarint, read_tags, record_reader};
 
 const KEY_TYPE: i16 = 0;
 const TAG_PREVIOUS_PRODUCER: u32 = 0;
@@ -37,9 +38,9 @@ pub(super) fn encode_key(id: &str) -> Bytes {
 }
 
 pub(super) fn decode_key(bytes: &[u8]) -> Result<Name, RecordError> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = record_reader(bytes);
     match reader.i16()? {
-        KEY_TYPE => reader.string(false),
+        KEY_TYPE => Ok(reader.string()?.into()),
         other => Err(RecordError::UnknownKey(other)),
     }
 }
@@ -75,17 +76,17 @@ impl TransactionValue {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = record_reader(bytes);
         let version = reader.i16()?;
         if !(0..=1).contains(&version) {
             return Err(RecordError::UnknownValueVersion { key: KEY_TYPE, version });
         }
-        let is_flexible = version >= 1;
+        reader.set_flexible(version >= 1);
         let producer_id = reader.i64()?;
         let epoch = reader.i16()?;
         let timeout_ms = reader.i32()?;
         let state = State::from_number(reader.i8()?).ok_or(RecordError::BadLength)?;
-        let partitions = read_partitions(&mut reader, is_flexible)?;
+        let partitions = read_partitions(&mut reader)?;
         let updated_ms = reader.i64()?;
         let started_ms = reader.i64()?;
         let mut value = Self {
@@ -101,19 +102,16 @@ impl TransactionValue {
             started_ms,
             client_version: 0,
         };
-        if is_flexible {
-            reader.tagged_fields(|tag, field| {
-                let mut field = Reader::new(field);
-                match tag {
-                    TAG_PREVIOUS_PRODUCER => value.previous_producer_id = field.i64()?,
-                    TAG_NEXT_PRODUCER => value.next_producer_id = field.i64()?,
-                    TAG_CLIENT_VERSION => value.client_version = field.i16()?,
-                    TAG_LAST_EPOCH => value.last_epoch = field.i16()?,
-                    _ => {}
-                }
-                Ok(())
-            })?;
-        }
+        read_tags(&mut reader, |tag, field| {
+            match tag {
+                TAG_PREVIOUS_PRODUCER => value.previous_producer_id = field.i64()?,
+                TAG_NEXT_PRODUCER => value.next_producer_id = field.i64()?,
+                TAG_CLIENT_VERSION => value.client_version = field.i16()?,
+                TAG_LAST_EPOCH => value.last_epoch = field.i16()?,
+                _ => {}
+            }
+            Ok(())
+        })?;
         Ok(value)
     }
 }
@@ -133,27 +131,19 @@ fn put_partitions(buffer: &mut BytesMut, partitions: &BTreeSet<TopicPartition>) 
     }
 }
 
-fn read_partitions(
-    reader: &mut Reader<'_>,
-    is_flexible: bool,
-) -> Result<BTreeSet<TopicPartition>, RecordError> {
+fn read_partitions(reader: &mut Reader<'_>) -> Result<BTreeSet<TopicPartition>, RecordError> {
     let mut partitions = BTreeSet::new();
-    let Some(count) = reader.nullable_array_count(is_flexible, TOPIC_BYTES_MIN)? else {
-        return Ok(partitions);
-    };
-    for _ in 0..count {
-        let topic = reader.string(is_flexible)?;
-        let numbers = reader.array_count(is_flexible, 4)?;
-        let numbers: Vec<i32> = (0..numbers).map(|_| reader.i32()).collect::<Result<_, _>>()?;
+    let count = reader.nullable_array_length(TOPIC_BYTES_MIN).map_err(count_error)?;
+    for _ in 0..count.unwrap_or(0) {
+        let topic = Name::from(reader.string()?);
+        let numbers = reader.i32_array().map_err(count_error)?;
         let mut topic_id = Uuid::nil();
-        if is_flexible {
-            reader.tagged_fields(|tag, field| {
-                if tag == TAG_TOPIC_ID {
-                    topic_id = Uuid::from_u128(Reader::new(field).u128()?);
-                }
-                Ok(())
-            })?;
-        }
+        read_tags(reader, |tag, field| {
+            if tag == TAG_TOPIC_ID {
+                topic_id = field.uuid()?;
+            }
+            Ok(())
+        })?;
         let of_topic = |partition| TopicPartition { topic: topic.clone(), topic_id, partition };
         partitions.extend(numbers.into_iter().map(of_topic));
     }

@@ -5,7 +5,7 @@
 //! CONCURRENT_TRANSACTIONS. chronik instead lets such a request wait briefly. The pending operation takes
 //! milliseconds, whereas clients retry only after 20 to 100 ms.
 
-use chronik_net_codec::ErrorCode;
+use chronik_net_codec::{ErrorCode, STRING_BYTES_MAX};
 use chronik_wal_format::planted::{Bug, is_planted};
 
 use super::api::{
@@ -13,7 +13,6 @@ use super::api::{
 };
 use super::service::{Due, TransactionCoordinator};
 use super::state::{BUMPS_FROM, Begun, State, TransactionValue};
-use crate::wire::STRING_BYTES_MAX;
 use crate::{CallId, Name};
 
 /// Maximum number of requests waiting for one transaction. Further requests get CONCURRENT_TRANSACTIONS.

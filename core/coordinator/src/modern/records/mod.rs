@@ -16,7 +16,7 @@ pub(super) use self::values::Classic;
 use super::Kind;
 use crate::Name;
 use crate::records::RecordError;
-use crate::wire::{Reader, put_string};
+use crate::wire::{put_string, record_reader};
 
 /// The part of a group that one record stores. The variants are in the order in which they are written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +90,7 @@ impl Key {
 
     /// Decodes a key. Returns `None` if the record does not belong to a modern group.
     pub fn decode(bytes: &[u8]) -> Result<Option<Self>, RecordError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = record_reader(bytes);
         let record_type = reader.i16()?;
         let kind = match record_type {
             3..=8 | 16 => Kind::Consumer,
@@ -98,11 +98,11 @@ impl Key {
             17 | 19..=23 => Kind::Streams,
             _ => return Ok(None),
         };
-        let group = reader.string(false)?;
-        let parts = match reader.remaining() {
+        let group = Name::from(reader.string()?);
+        let parts = match reader.left() {
             0 => vec![Part::Group, Part::Topics, Part::TargetEpoch],
             _ => {
-                let name = reader.string(false)?;
+                let name = Name::from(reader.string()?);
                 Part::of_member(&name).into_iter().chain([Part::Regex(name)]).collect()
             }
         };
