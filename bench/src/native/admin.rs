@@ -1,12 +1,17 @@
 //! Admin requests with the native client.
 //!
 //! In topics mode, each task creates and deletes topics one at a time on its own connection. The connections
-//! are spread round-robin over the bootstrap brokers. CreateTopics v4, DeleteTopics v3 and DescribeConfigs v1
-//! are encoded by hand, because they have only a few fields and are not flexible versions.
+//! are spread round-robin over the bootstrap brokers. The responses of CreateTopics v4, DeleteTopics v3 and
+//! DescribeConfigs v1 are decoded by hand, because `kafka_protocol` trusts array lengths.
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_net::codec::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use chronik_net::codec::messages::describe_configs_request::DescribeConfigsResource;
+use chronik_net::codec::messages::{
+    CreateTopicsRequest, DeleteTopicsRequest, DescribeConfigsRequest, TopicName,
+};
 use chronik_net::codec::{
-    ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, WireError, Writer,
+    ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, StrBytes, WireError,
 };
 
 use super::channel::{Channel, Finished};
@@ -176,13 +181,8 @@ impl Admin {
     }
 }
 
-/// Encodes the start of a request for one topic, up to and including the topic name.
-fn begun(header: &RequestHeader, topic: &str) -> Writer {
-    let mut writer = Writer::new(false, 64 + topic.len());
-    header.encode(&mut writer);
-    writer.length(1);
-    writer.string(topic);
-    writer
+fn text(value: &str) -> StrBytes {
+    StrBytes::from_string(value.to_owned())
 }
 
 fn encode_creation(
@@ -192,20 +192,16 @@ fn encode_creation(
     configs: &[TopicConfig],
     timeout_ms: i32,
 ) -> Result<ResponseFrame, EncodeError> {
-    let mut writer = begun(header, topic);
-    writer.i32(partitions);
-    writer.i16(replicas);
-    // No explicit replica assignment.
-    writer.length(0);
-    writer.length(configs.len());
-    for config in configs {
-        writer.string(&config.name);
-        writer.string(&config.value);
-    }
-    writer.i32(timeout_ms);
-    let is_only_checked = false;
-    writer.bool(is_only_checked);
-    writer.finish()
+    let config = |config: &TopicConfig| {
+        CreatableTopicConfig::default().with_name(text(&config.name)).with_value(Some(text(&config.value)))
+    };
+    let topic = CreatableTopic::default()
+        .with_name(TopicName(text(topic)))
+        .with_num_partitions(partitions)
+        .with_replication_factor(replicas)
+        .with_configs(configs.iter().map(config).collect());
+    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(timeout_ms);
+    header.encode_request(&request)
 }
 
 fn encode_deletion(
@@ -213,22 +209,17 @@ fn encode_deletion(
     topic: &str,
     timeout_ms: i32,
 ) -> Result<ResponseFrame, EncodeError> {
-    let mut writer = begun(header, topic);
-    writer.i32(timeout_ms);
-    writer.finish()
+    let names = vec![TopicName(text(topic))];
+    header.encode_request(&DeleteTopicsRequest::default().with_topic_names(names).with_timeout_ms(timeout_ms))
 }
 
 fn encode_description(header: &RequestHeader, topic: &str) -> Result<ResponseFrame, EncodeError> {
-    let mut writer = Writer::new(false, 64 + topic.len());
-    header.encode(&mut writer);
-    writer.length(1);
-    writer.i8(TOPIC_RESOURCE);
-    writer.string(topic);
-    // A null list of names requests all configs.
-    writer.null_length();
-    let include_synonyms = false;
-    writer.bool(include_synonyms);
-    writer.finish()
+    // A null list of keys requests all configs.
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(text(topic))
+        .with_configuration_keys(None);
+    header.encode_request(&DescribeConfigsRequest::default().with_resources(vec![resource]))
 }
 
 fn decode_description(mut response: FrameReader) -> Result<Described> {
@@ -293,16 +284,12 @@ fn decode_answer(
 #[cfg(test)]
 mod tests {
     use bytes::{Bytes, BytesMut};
-    use chronik_net::codec::StrBytes;
     use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
     use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
     use kafka_protocol::messages::describe_configs_response::{
         DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
     };
-    use kafka_protocol::messages::{
-        CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
-        DescribeConfigsRequest, DescribeConfigsResponse, TopicName,
-    };
+    use kafka_protocol::messages::{CreateTopicsResponse, DeleteTopicsResponse, DescribeConfigsResponse};
     use kafka_protocol::protocol::{Decodable, Encodable};
 
     use super::*;

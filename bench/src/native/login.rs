@@ -1,15 +1,14 @@
 //! SASL authentication at the start of a connection: SaslHandshake v1, then SaslAuthenticate v0 until the
-//! exchange is complete. The requests are encoded by hand, because they have only a few fields.
+//! exchange is complete. Responses are decoded by hand, because `kafka_protocol` trusts array lengths.
 //!
 //! There is no re-authentication. When a session expires, its connection is closed and then reopened like any
 //! other lost connection.
 
 use std::io::{self, ErrorKind};
 
-use bytes::{Bytes, BytesMut};
-use chronik_net::codec::{
-    ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, StrBytes, WireError, Writer,
-};
+use bytes::BytesMut;
+use chronik_net::codec::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use chronik_net::codec::{ApiKey, ErrorCode, FrameReader, RequestHeader, ResponseFrame, StrBytes, WireError};
 use chronik_security::client::ClientLogin;
 use chronik_security::sasl::ClientExchange;
 
@@ -33,10 +32,9 @@ impl Login {
 
     /// Returns the first request to send.
     pub fn begin(&self) -> io::Result<ResponseFrame> {
-        let mut writer = Writer::new(false, 64);
-        self.header.encode(&mut writer);
-        writer.string(self.exchange.mechanism().name());
-        writer.finish().map_err(io::Error::other)
+        let mechanism = StrBytes::from_string(self.exchange.mechanism().name().to_owned());
+        let request = SaslHandshakeRequest::default().with_mechanism(mechanism);
+        self.header.encode_request(&request).map_err(io::Error::other)
     }
 
     /// Handles a response. Returns the next request to send, or `None` once the client is authenticated.
@@ -77,15 +75,9 @@ impl Login {
             }
         };
         self.header.correlation_id += 1;
-        next.map(|token| encode_token(&self.header, token).map_err(io::Error::other)).transpose()
+        let request = next.map(|token| SaslAuthenticateRequest::default().with_auth_bytes(token.into()));
+        request.map(|request| self.header.encode_request(&request).map_err(io::Error::other)).transpose()
     }
-}
-
-fn encode_token(header: &RequestHeader, token: Vec<u8>) -> Result<ResponseFrame, EncodeError> {
-    let mut writer = Writer::new(false, 64);
-    header.encode(&mut writer);
-    writer.spliced_bytes(&[Bytes::from(token)]);
-    writer.finish()
 }
 
 /// Decodes a SaslHandshake response into its error code and the broker's mechanisms.
@@ -119,9 +111,7 @@ fn malformed(error: impl ToString) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::{
-        SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
-    };
+    use kafka_protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
     use kafka_protocol::protocol::{Decodable, Encodable};
 
     use super::*;

@@ -1,9 +1,11 @@
-//! Queries the partition leaders for the start and end offsets of a topic's partitions. ListOffsets v1 is
-//! encoded by hand, because it has only a few fields.
+//! Queries the partition leaders for the start and end offsets of a topic's partitions. The ListOffsets v1
+//! response is decoded by hand, because `kafka_protocol` trusts array lengths.
 
 use anyhow::{Context, Result, bail};
+use chronik_net::codec::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use chronik_net::codec::messages::{BrokerId, ListOffsetsRequest, TopicName};
 use chronik_net::codec::{
-    ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, WireError, Writer,
+    ApiKey, EncodeError, ErrorCode, FrameReader, RequestHeader, ResponseFrame, WireError,
 };
 
 use super::channel::Finished;
@@ -99,19 +101,15 @@ fn encode(
     partition: i32,
     place: Place,
 ) -> Result<ResponseFrame, EncodeError> {
-    let no_replica = -1;
-    let mut writer = Writer::new(false, 64 + topic.len());
-    header.encode(&mut writer);
-    writer.i32(no_replica);
-    writer.length(1);
-    writer.string(topic);
-    writer.length(1);
-    writer.i32(partition);
-    writer.i64(match place {
+    let timestamp = match place {
         Place::First => -2,
         Place::Next => -1,
-    });
-    writer.finish()
+    };
+    let partition = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
+    let name = TopicName(topic.to_owned().into());
+    let topics = vec![ListOffsetsTopic::default().with_name(name).with_partitions(vec![partition])];
+    let no_replica = BrokerId(-1);
+    header.encode_request(&ListOffsetsRequest::default().with_replica_id(no_replica).with_topics(topics))
 }
 
 /// Returns the error code and offset of the partition in a response.
@@ -136,10 +134,10 @@ fn decode(answer: &mut FrameReader, partition: i32) -> Result<Option<(ErrorCode,
 mod tests {
     use bytes::BytesMut;
     use chronik_net::codec::StrBytes;
+    use kafka_protocol::messages::ListOffsetsResponse;
     use kafka_protocol::messages::list_offsets_response::{
         ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
     };
-    use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
     use kafka_protocol::protocol::{Decodable, Encodable};
 
     use super::*;

@@ -7,8 +7,8 @@
 
 use super::api::ApiKey;
 use super::wire::{FrameReader, WireError};
-use super::writer::Writer;
-use kafka_protocol::protocol::StrBytes;
+use super::writer::{EncodeError, ResponseFrame, Writer};
+use kafka_protocol::protocol::{Encodable, StrBytes};
 
 /// A request header.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,6 +70,16 @@ impl RequestHeader {
         writer.nullable_string(self.client_id.as_deref());
         writer.set_flexible(self.api.flexible(self.api_version));
         writer.end_struct();
+    }
+
+    /// Encodes a complete request frame, as a client does: this header, then a `kafka_protocol` message.
+    pub fn encode_request(&self, body: &impl Encodable) -> Result<ResponseFrame, EncodeError> {
+        let (api, version) = (self.api.name(), self.api_version);
+        let refused = |reason: String| EncodeError::Refused { api, version, reason };
+        let mut writer = Writer::new(false, 128);
+        self.encode(&mut writer);
+        body.encode(writer.own_buffer(), version).map_err(|error| refused(error.to_string()))?;
+        writer.finish()
     }
 
     /// Creates a writer for the response to this request, with the response header already written.
