@@ -123,7 +123,7 @@ impl Connection {
         closed
     }
 
-    /// Sends a request encoded by a hand-written codec and returns the response body.
+    /// Sends an encoded request and returns the response body.
     fn call(&mut self, header: &RequestHeader, frame: &ResponseFrame) -> Result<FrameReader> {
         self.send_raw(&frame.to_contiguous())?;
         self.answer(header)
@@ -142,8 +142,7 @@ impl Connection {
     /// Sends a request encoded by the general codec and returns the response.
     pub fn ask<A: Encodable, B: Decodable>(&mut self, api: ApiKey, version: i16, request: &A) -> Result<B> {
         let header = self.header(api, version);
-        self.send_frame(&encode(&header, request)?)?;
-        let mut body = self.answer(&header)?.into_rest().freeze();
+        let mut body = self.call(&header, &header.encode_request(request)?)?.into_rest().freeze();
         B::decode(&mut body, version)
     }
 
@@ -336,12 +335,7 @@ pub fn produce_request(topic: &str, partition: i32, batch: BytesMut, acks: i16) 
 
 /// Encodes the header and body of a request with the general codec, without the length prefix.
 pub fn encode<A: Encodable>(header: &RequestHeader, request: &A) -> Result<Bytes> {
-    let mut writer = chronik_net::codec::Writer::new(false, 64);
-    header.encode(&mut writer);
-    let head = writer.finish()?.to_contiguous();
-    let mut frame = BytesMut::from(&head[4..]);
-    request.encode(&mut frame, header.api_version)?;
-    Ok(frame.freeze())
+    Ok(header.encode_request(request)?.to_contiguous().slice(4..))
 }
 
 /// Returns the newest version of an API that chronik supports.

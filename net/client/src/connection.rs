@@ -6,8 +6,8 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use chronik_net_codec::{ApiKey, FRAME_BYTES_MAX_DEFAULT};
-use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, RequestHeader, ResponseHeader};
+use chronik_net_codec::{ApiKey, FRAME_BYTES_MAX_DEFAULT, RequestHeader};
+use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
 use crate::access::Access;
@@ -117,16 +117,10 @@ impl Connection {
         request: &A,
     ) -> io::Result<B> {
         self.correlation_id += 1;
-        let header = RequestHeader::default()
-            .with_request_api_key(api.key())
-            .with_request_api_version(version)
-            .with_correlation_id(self.correlation_id)
-            .with_client_id(Some(StrBytes::from_static_str("chronik-server")));
-        let mut body = BytesMut::new();
-        header.encode(&mut body, api.request_header_version(version)).map_err(malformed)?;
-        request.encode(&mut body, version).map_err(malformed)?;
-        let length = i32::try_from(body.len()).map_err(malformed)?;
-        self.transport.write_all(&[&length.to_be_bytes()[..], &body].concat())?;
+        let client_id = Some(StrBytes::from_static_str("chronik-server"));
+        let correlation_id = self.correlation_id;
+        let header = RequestHeader { api, api_version: version, correlation_id, client_id };
+        self.transport.write_all(&header.encode_request(request).map_err(malformed)?.to_contiguous())?;
         self.transport.flush()?;
         let mut answer = self.receive().map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
