@@ -12,10 +12,11 @@ echo 10 > serial
 # issue NAME ISSUER EXTENSIONS [FLAGS OF openssl ca]; KEY is the kind of key, END the end of validity.
 issue() {
   local name=$1 issuer=$2 extensions=$3; shift 3
+  # shellcheck disable=SC2086 # KEY holds several arguments
   quiet openssl req -newkey ${KEY:-ec -pkeyopt ec_paramgen_curve:P-256} -nodes -subj "/CN=$name" \
     -keyout "$name.key" -out request
   if [ "$issuer" = "$name" ]; then set -- "$@" -selfsign; else set -- "$@" -cert "$issuer.pem"; fi
-  if [ -n "$extensions" ]; then printf "$extensions\n" > extensions; set -- "$@" -extfile extensions; fi
+  if [ -n "$extensions" ]; then printf '%b\n' "$extensions" > extensions; set -- "$@" -extfile extensions; fi
   : > index
   quiet openssl ca -config ca.cnf -batch -notext -keyfile "$issuer.key" -in request -out "$name.pem" \
     -startdate 20240101000000Z -enddate "${END:-21240101000000Z}" "$@"
@@ -44,6 +45,7 @@ leaf by-v1-ca v1-ca ''
 issue middle ca $CA
 leaf by-middle middle "$LEAF"
 KEY=rsa:2048 issue rsa-ca rsa-ca $CA
+# shellcheck disable=SC2086 # PSS holds several arguments
 leaf pss-signed rsa-ca "$LEAF" $PSS -sigopt rsa_pss_saltlen:digest
 KEY='rsa-pss -pkeyopt rsa_keygen_bits:2048' issue pss-ca pss-ca $CA
 leaf by-pss-ca pss-ca "$LEAF" -sigopt rsa_pss_saltlen:digest
@@ -55,6 +57,7 @@ leaf by-self-signed self-signed "$LEAF"
 issue no-cert-sign ca "$CA\nkeyUsage=digitalSignature"
 leaf by-no-cert-sign no-cert-sign "$LEAF"
 leaf sha1 rsa-ca "$LEAF" -md sha1
+# shellcheck disable=SC2086 # PSS holds several arguments
 leaf pss-sha1 rsa-ca "$LEAF" -md sha1 $PSS
 KEY=rsa:1024 issue rsa-1024 ca "$LEAF"
 END=20240102000000Z leaf expired ca "$LEAF"
