@@ -133,7 +133,7 @@ fn table_of_flags() -> String {
         let values = argument.get_possible_values();
         let values: Vec<String> = values.iter().map(|value| format!("`{}`", value.get_name())).collect();
         let values = match takes_value && !values.is_empty() {
-            true => format!(": {}", values.join(", ")),
+            true => format!(". Values: {}", values.join(", ")),
             false => String::new(),
         };
         let meaning = format!("{}{values}", help.trim_end_matches('.')).replace(['\n', '|'], " ");

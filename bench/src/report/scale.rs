@@ -130,8 +130,8 @@ pub fn time_unit(length_seconds: f64) -> &'static str {
     }
 }
 
-/// Returns the position of a percentile as its number of nines: 90 % is 1 and 99 % is 2. The maximum of
-/// `count` values is treated as the percentile that one in `count` values exceeds.
+/// Returns the position of a percentile as its number of nines: 90 % is 1 and 99 % is 2. The 100th percentile
+/// would have infinitely many nines, so it is placed at log10(`count`).
 pub fn nines(percentile: f64, count: u64) -> f64 {
     let beyond = (1.0 - percentile / 100.0).max(1.0 / count.max(1) as f64);
     -beyond.log10()

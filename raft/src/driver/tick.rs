@@ -121,8 +121,8 @@ impl Driver {
         due.min(made_up_max.max(1))
     }
 
-    /// Returns when [`Driver::tick`] should next be called, or `None` while no group ticks or has a pending
-    /// election.
+    /// Returns the time at which [`Driver::tick`] should next be called, or `None` if no group is ticking and
+    /// no election is pending.
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<u64> {
         let election = self.elections.first().map(|(due_ms, _)| *due_ms);

@@ -17,8 +17,8 @@ use rand::{Rng, SeedableRng};
 use std::time::{Duration, Instant};
 
 const TOPIC: &str = "cleaned";
-const SCENARIO: &str = "compaction of a topic (size set by --restart-gib) with 1 KiB records and as many possible keys as \
-     records";
+const SCENARIO: &str =
+    "compaction of a topic (size set by --restart-gib) of N records of 1 KiB, with keys drawn from N values";
 const VALUE_BYTES: usize = 1_000;
 const RECORDS_PER_BATCH: u64 = 500;
 /// Compaction is considered finished when the topic's size has not changed for this long. The size also stays

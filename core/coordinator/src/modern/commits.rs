@@ -1,5 +1,6 @@
-//! Validates offset commits, fetches and deletions for modern groups, and expires their offsets and the
-//! groups themselves. The offsets are stored in the same way as those of classic groups.
+//! Validates OffsetCommit, OffsetFetch and deletion requests for modern (consumer, share and streams) groups.
+//! Also expires these groups and their offsets. The offsets are stored in the same way as those of classic
+//! groups.
 
 use std::ops::Bound;
 

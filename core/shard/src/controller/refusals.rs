@@ -7,8 +7,8 @@
 //! duplicate could succeed just after the client received the rejection.
 //!
 //! Runs on shard 0 with the controller, and does no I/O. Invariants: the remembered responses are bounded in
-//! number and age. They are dropped when leadership is lost, because the next leader plans resent requests
-//! itself.
+//! number and age. The responses are dropped when leadership is lost, because the next leader evaluates any
+//! resent request from scratch.
 
 use std::collections::VecDeque;
 

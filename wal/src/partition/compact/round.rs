@@ -1,5 +1,6 @@
 //! One round of compaction of a partition. The round's state moves into a job for each step and is returned
-//! with the job's result. Reads go through the mapping, and writes bypass the page cache.
+//! with the job's result. Source segments are read through a memory mapping, and writes bypass the page
+//! cache.
 
 use std::fmt;
 use std::ops::Range;
@@ -59,8 +60,8 @@ pub struct Compaction {
     /// Index of the next entry to process.
     next: RaftIndex,
     rewriter: Rewriter,
-    /// Empty entries that have not been written yet, because the next batch may be an empty batch that
-    /// represents them.
+    /// Empty Raft entries that are held back: if the next batch is an empty batch that covers their indexes,
+    /// they need not be written.
     held: Vec<LogEntry>,
     output: Option<Output>,
 }

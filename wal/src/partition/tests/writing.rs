@@ -184,8 +184,8 @@ fn roll_that_fails_on_a_full_disk_leaves_no_files() {
     assert_eq!(rig.entries(1).len(), 230);
 }
 
-/// Two rolls may get the same producer snapshot, taken at an offset beyond both rolls. If the second roll
-/// fails, it must not remove the snapshot that the first roll wrote.
+/// Two segment rolls may write the same producer snapshot, if its offset is higher than the offsets at which
+/// both rolls happen. If the second roll fails, it must not remove the snapshot that the first roll wrote.
 #[test]
 fn failed_append_keeps_an_existing_snapshot() {
     let disk = Arc::new(SimDisk::new(4));

@@ -1,8 +1,8 @@
 //! Encodes messages between shards of different nodes as frames, and decodes them. Does no I/O.
 //!
 //! ```text
-//! kind 1  Raft        group = the Raft group; small and parts by `chronik_raft::frames`
-//! kind 2  Heartbeats  small and parts by `chronik_raft::frames`; only Raft groups of the target shard
+//! kind 1  Raft        group = the Raft group; encoded by `chronik_raft::frames`
+//! kind 2  Heartbeats  encoded by `chronik_raft::frames`; only Raft groups of the target shard
 //! kind 3  Leaders     small[0] = version 1, small[4..8] = count; one part, per event:
 //!                     topic id [16], partition i32, term u64, leader i32, ISR size i16 (−1: absent), nodes i32 each
 //! kind 4  Ask         group = the sender's request id; one part: the body
