@@ -112,6 +112,7 @@ fn restart_while(cluster: &mut Cluster, spared: i32, is_busy: impl Fn() -> bool)
 /// Kills the coordinator of an active consumer group. The group must continue with another coordinator,
 /// without losing a member, rebalancing or losing an offset commit.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_group_outlives_its_coordinator() {
     let _machine = lock::alone();
     let mut cluster = Cluster::start("coordinator");
@@ -195,6 +196,7 @@ fn consumer_recovers_after_fetching_offsets_from_its_former_coordinator() {
 /// that node is isolated, or stops receiving from its peers, it still responds to Metadata with stale data.
 /// The producer must discover the other nodes anyway.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_producer_leaves_a_leader_that_is_cut_off() {
     let _machine = lock::alone();
     let mut cluster = Cluster::start_with("cut-off", Options::default().cuts());

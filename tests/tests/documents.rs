@@ -64,7 +64,10 @@ fn every_link_resolves() {
 fn every_safety_rule_names_tests_that_exist() {
     let page = Page::at("core/docs/safety.md");
     let mut rules = page.text.split("\n### Rule ").skip(1);
+    // Searching only the lines that can declare a name is much faster.
     let sources: String = sources().into_iter().map(|(_, text)| text).collect();
+    let declares = |line: &&str| line.contains("fn ") || line.contains("mod ") || !line.trim().contains(' ');
+    let sources: String = sources.split_inclusive('\n').filter(declares).collect();
     for number in 1..=RULES {
         let rule = rules.next().unwrap_or_else(|| panic!("rule {number} is missing"));
         assert!(rule.starts_with(&format!("{number}: ")), "rule {number} is out of sequence");
@@ -176,7 +179,7 @@ fn generated_tables_match_the_code() {
     Page::at("core/docs/operations.md").holds("metrics", &tables::metrics());
     let mut protocol = Page::at("core/docs/protocol.md");
     protocol.holds("apis", &tables::apis());
-    let missing = protocol.rows_after("## Not there");
+    let missing = protocol.rows_after("## Unsupported APIs");
     let named = |name: &str| missing.iter().any(|row| row[1].split(", ").any(|api| api == name));
     let built: Vec<&str> =
         SUPPORTED.iter().map(|range| range.api.name()).filter(|name| named(name)).collect();

@@ -28,6 +28,7 @@ const STALL: Duration = Duration::from_millis(150);
 const LENGTHS_MAX: u64 = 4;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn only_the_leader_proposes() {
     let _machine = lock::alone();
     let seconds = number("CHRONIK_SOAK_SECONDS").unwrap_or(15);

@@ -69,6 +69,7 @@ fn a_thousand_idle_connections_and_two_hundred_busy_ones() {
 /// Creates 3,000 topics from 100 connections, with one request per topic. All must succeed, be listed, and
 /// survive a kill.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn three_thousand_topics_from_a_hundred_connections() {
     let _machine = lock::alone();
     let mut broker = Broker::start("many-topics");

@@ -37,6 +37,7 @@ fn command(broker: &Broker, arguments: &str) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn thirty_two_idle_shards_are_small_also_after_restarts() {
     let _machine = lock::alone();
     let mut broker = Broker::start_with("idle-shards", Options::default().shards(32));

@@ -119,6 +119,7 @@ const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1251, 1300, 1307, 1358, 58, 1336];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "prints the seeds for SEEDS_WITH_ALL_PAIRS")]
+#[ignore = "slow: run tests/run-ignored"]
 fn every_feature_meets_every_fault() {
     let (mut pairs, mut useful) = (Pairs::default(), Vec::new());
     for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain(0..300) {

@@ -194,6 +194,7 @@ fn compressed_records_that_cannot_be_read_are_refused() {
 /// requires another codec), it rejects it. Otherwise it accepts the batch unchanged. Memory stays bounded
 /// either way.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_decompression_bomb_costs_no_memory() {
     let mut subject = Subject::start("bomb");
     let mut connection = Connection::open(&subject.address());

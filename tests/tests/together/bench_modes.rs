@@ -7,6 +7,7 @@ use chronik_tests::records::read_all;
 use chronik_tests::topics::create;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_group_shares_the_partitions_and_commits_unless_it_is_told_not_to() {
     let _machine = lock::machine_shared();
     // Delay the first rebalance until both members have joined. Otherwise the second member would receive

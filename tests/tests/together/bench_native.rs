@@ -77,6 +77,7 @@ fn every_acks_level_delivers_all_messages() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn each_client_reads_what_the_other_wrote() {
     let _machine = lock::machine_shared();
     let broker = Broker::start("bench-native-cross");
@@ -182,6 +183,7 @@ fn a_broker_killed_under_load_loses_nothing_that_was_acknowledged() {
 
 /// The partition leaders are spread over three nodes, one of which is killed and restarted.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn leaders_may_move_under_load() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("bench-native-cluster");

@@ -21,6 +21,7 @@ const LOOKS: usize = 5;
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn every_node_reports_all_nodes_and_the_current_leaders() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("views");

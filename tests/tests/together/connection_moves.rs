@@ -154,6 +154,7 @@ fn producers_keep_order_acks_and_sequences() {
 /// A request that arrives on the shard that owns its partition must not involve any other shard. With many
 /// cores, any state shared between shards would be a point of contention.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn requests_on_their_own_shard_send_no_cross_shard_messages() {
     for shards in [2, 8] {
         let broker = Broker::start_with(&format!("moves-mail-{shards}"), Options::default().shards(shards));

@@ -129,7 +129,9 @@ fn topics(shell: &Shell) {
         shell.refused("topic alter orders").contains("--partitions"),
         "the error must list the settings that can be changed"
     );
-    assert!(shell.refused("topic describe order").contains("there is no topic 'order' (there is 'orders')"));
+    assert!(
+        shell.refused("topic describe order").contains("there is no topic 'order' (did you mean 'orders'?)")
+    );
 
     assert_eq!(shell.done("topic delete orders"), "topic orders is deleted\n");
     assert!(shell.refused("topic delete orders").contains("there is no such topic"));
@@ -229,7 +231,9 @@ fn refusals(shell: &Shell) {
     }
     assert!(!shell.done("topic list").contains("nowhere"), "the failed commands created no topic");
     assert!(
-        shell.refused("consume pipe --partition 7").contains("there is no partition pipe-7; they are 0 to 0")
+        shell
+            .refused("consume pipe --partition 7")
+            .contains("there is no partition pipe-7; the partitions are 0 to 0")
     );
     assert!(shell.refused("consume pipe --from yesterday").contains("must be beginning, end, an offset"));
     assert!(shell.refused("consume pipe --format values").contains("must be value, key-value"));

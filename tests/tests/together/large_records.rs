@@ -67,6 +67,7 @@ fn one_node_keeps_records_as_large_as_a_request() {
 
 /// A follower that was down catches up, after which it has the same records as the other replicas.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn three_nodes_keep_records_as_large_as_a_request() {
     let _machine = lock::machine_shared();
     let mut cluster = Cluster::start("large-replicated");

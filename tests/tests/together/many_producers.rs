@@ -31,6 +31,7 @@ fn send(broker: &Broker, producers: &[i64]) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_retry_is_stored_once_among_very_many_producers() {
     let _machine = lock::machine_shared();
     let count = number::<i64>("CHRONIK_TEST_PRODUCERS").unwrap_or(25_000);

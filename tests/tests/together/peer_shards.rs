@@ -10,6 +10,7 @@ const PARTITIONS: i32 = 8;
 const BATCHES: i32 = 100;
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_replicated_batch_needs_no_message_between_shards() {
     let _machine = lock::machine_shared();
     let mut cluster =

@@ -22,6 +22,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const STEPS: [&str; 3] = ["accept", "dial", "require"];
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_plain_cluster_becomes_secured_under_load() {
     let _machine = lock::alone();
     let mut cluster = Cluster::start("secured-rolling");

@@ -141,7 +141,9 @@ fn unauthenticated_frames_are_limited_in_size_and_total_memory() {
     broker.connect().metadata_all().unwrap();
     guess(&address, "alice");
     let log = broker.log();
-    assert!(log.contains("a frame of 524289 bytes") && log.contains("too many unauthenticated connections"));
+    assert!(
+        log.contains("frame length of 524289 bytes") && log.contains("too many unauthenticated connections")
+    );
 }
 
 #[test]

@@ -2,9 +2,12 @@
 //! never create a second one.
 
 use chronik_tests::broker::{Broker, Options, server_binary};
-use chronik_tests::program::{committed_lines, run};
+use chronik_tests::program::run;
 use chronik_tests::records::batch;
 use chronik_tests::{http, lock, paths, stored};
+use chronik_wal::disk::OsDisk;
+use chronik_wal::identity::Identity;
+use chronik_wal::types::NodeId;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -27,6 +30,12 @@ fn add(broker: &Broker, value: &str) {
     connection.produce("kept", 0, batch(&[value])).expect("a response");
 }
 
+fn values(broker: &Broker) -> Vec<String> {
+    let mut consume = Command::new(server_binary());
+    consume.args(["consume", "kept", "--from", "beginning", "--until-end", "--bootstrap", &broker.address()]);
+    run("consume", &mut consume).lines().map(str::to_owned).collect()
+}
+
 #[test]
 fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     let _machine = lock::machine_shared();
@@ -44,7 +53,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     let mut repair = Command::new(server_binary());
     run("log repair", repair.args(["log", "repair", "--data-dir"]).arg(&data));
     let mut broker = Broker::start_with("wal-dir-known", options(&data, None).shards(2));
-    assert_eq!(committed_lines(&broker.address(), "kept"), ["one"]);
+    assert_eq!(values(&broker), ["one"]);
     add(&broker, "two");
     broker.kill();
 
@@ -55,7 +64,7 @@ fn wal_on_another_disk_is_found_after_restart_and_can_be_moved() {
     assert!(!status.success() && text.contains(&wanted), "{text}");
     std::fs::rename(wal.join("wal"), data.join("wal")).expect("the WAL can be moved");
     let mut broker = Broker::start_with("wal-dir-moved", options(&data, Some(&data)));
-    assert_eq!(committed_lines(&broker.address(), "kept"), ["one", "two"]);
+    assert_eq!(values(&broker), ["one", "two"]);
 
     // A node cannot use the WAL directory of another running node.
     let mut other = Broker::prepare("wal-dir-other", options(&places.path().join("other"), Some(&data)));
@@ -72,11 +81,19 @@ fn stored_directory_with_a_separate_wal_opens_intact() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-wal-dir");
     let data = stored::unpack(COMMIT, directory.path());
+    // A node does not start unless it can check that the recorded path has no WAL, and this user may lack
+    // permission for that path.
+    let identity =
+        Identity::load(&OsDisk, &data, NodeId(1)).expect("a valid file").expect("the node has run");
+    if identity.wal_root(&data).try_exists().is_err() {
+        let wal_dir = Some(directory.path().join("gone"));
+        Identity { wal_dir, ..identity }.store(&OsDisk, &data).expect("the file can be written");
+    }
     let apart = data.join("apart");
     let options =
         stored::options().data_dir(&data).argument("--wal-dir").argument(&apart.display().to_string());
     let broker = Broker::start_with("stored-wal-dir", options);
-    assert_eq!(committed_lines(&broker.address(), "kept"), ["one", "two"]);
+    assert_eq!(values(&broker), ["one", "two"]);
 }
 
 #[test]
