@@ -55,6 +55,7 @@ fn milliseconds(times: &mut [Duration]) -> String {
 /// Stops each node with SIGTERM and restarts it while producers, readers and a consumer group are running. No
 /// client may get an error.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_rolling_restart_gives_no_client_an_error() {
     let _machine = lock::alone();
     let (mut cluster, load) = start("rolling", Options::default());
@@ -97,6 +98,7 @@ fn latencies(finished: &Report, from: Duration, until: Duration) -> String {
 /// Repeatedly kills the leader with kill -9, checks that producing resumes, and prints each outage. The
 /// consumer group, whose coordinator is among the killed nodes, must lose no offset commit.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn produce_goes_on_when_the_leader_is_killed() {
     let _machine = lock::alone();
     let kills: usize = number("CHRONIK_LEADER_KILLS").unwrap_or(3);
@@ -124,6 +126,7 @@ fn produce_goes_on_when_the_leader_is_killed() {
 /// Kills all three nodes at once with kill -9, twice. They must recover by themselves with every acknowledged
 /// record.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn all_three_killed_at_once_come_back_with_everything() {
     let _machine = lock::alone();
     let (mut cluster, load) = start("all-killed", Options::default());
@@ -147,6 +150,7 @@ fn all_three_killed_at_once_come_back_with_everything() {
 /// be reported healthy before that. The other two nodes are then killed one after the other, and the rejoined
 /// node must serve the data.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_wiped_node_rejoins_and_is_filled() {
     let _machine = lock::alone();
     let (mut cluster, load) = start("wiped", Options::default());
@@ -193,6 +197,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
 /// Flips a byte in the WAL of a stopped node. The node must report the corruption, serve none of the corrupt
 /// data, and be repaired from its peers.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_flipped_byte_is_repaired_from_the_peers() {
     let _machine = lock::alone();
     let (mut cluster, load) = start("flipped", Options::default());

@@ -134,6 +134,7 @@ fn every_feature_meets_every_fault() {
 
 /// The same seed gives the same run, step by step.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn same_seed_gives_same_run() {
     let with_rights = RunPlan { rights: true, groups: true, ..RunPlan::cluster(6, 3) };
     for plan in [RunPlan::random(1), RunPlan::random(17), RunPlan::cluster(5, 3), with_rights] {
@@ -196,6 +197,7 @@ const SCRIPT_SEED: u64 = 20_260_101;
 #[cfg(debug_assertions)]
 #[test]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     let bugs = [

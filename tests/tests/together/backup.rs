@@ -70,6 +70,7 @@ fn stop(nodes: &mut [Process]) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn backups_are_taken_and_restored_as_the_page_shows() {
     let _machine = lock::machine_shared();
     let _ports = lock::acquire("default-ports");

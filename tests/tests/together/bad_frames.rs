@@ -155,6 +155,7 @@ fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
 /// Sends every version of every API with lengths of −1, INT_MAX and similar values at every position where a
 /// field may start.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn hostile_lengths_in_every_api() {
     let _machine = lock::machine_shared();
     let mut witness = Witness::start("lengths");

@@ -67,6 +67,7 @@ fn topic_is_created_from_the_flags_and_deleted_afterwards() {
 /// Runs chronik-bench's two clients (librdkafka and native) against chronik, in the modes that produce and
 /// consume at the same time.
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn both_clients_send_and_receive_at_once() {
     let _machine = lock::machine_shared();
     let broker = broker_with("bench-modes-both", 3, &["round", "follow", "behind"]);

@@ -262,6 +262,7 @@ fn stored(connection: &mut Connection, topic: &str, partitions: i32) -> i64 {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn unacknowledged_messages_time_out_with_a_reason() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start("bench-native-timeout");

@@ -105,7 +105,7 @@ fn dumps(broker: &Broker) {
     let text = String::from_utf8_lossy(&all.stdout);
     assert!(all.status.success() && text.contains(".wal:\nsegment ") && text.contains("pipe-0"), "{text}");
     let nothing = dump(&["/nowhere".as_ref()]);
-    assert_eq!(String::from_utf8_lossy(&nothing.stderr), "chronik-server: there is no /nowhere\n");
+    assert_eq!(String::from_utf8_lossy(&nothing.stderr), "chronik-server: /nowhere does not exist\n");
 }
 
 fn topics(shell: &Shell) {

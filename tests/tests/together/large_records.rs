@@ -45,6 +45,7 @@ fn check(connection: &mut Connection, values: &[&[u8]]) {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn one_node_keeps_records_as_large_as_a_request() {
     let _machine = lock::machine_shared();
     let mut broker = Broker::start("large-records");

@@ -46,6 +46,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn silent_and_mistaken_peers_are_closed_and_others_do_not_notice() {
     let _machine = lock::machine_shared();
     let cluster = Secured::start("secured-strangers", &Options::nodes(1));
@@ -100,6 +101,7 @@ fn guess(address: &str, user: &str) -> Connection {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn ten_thousand_wrong_passwords_are_delayed_and_log_few_lines() {
     let _machine = lock::machine_shared();
     let (broker, address) = with_passwords("secured-guesses", broker::Options::default());

@@ -79,6 +79,7 @@ fn kafka_dump_log_shows_no_deleted_record_of_a_reused_file() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn a_pool_of_size_zero_keeps_nothing() {
     let _machine = lock::machine_shared();
     let broker = with_deleted_topic(broker::Options::default().argument("--segment-pool=0"));
