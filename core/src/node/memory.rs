@@ -118,21 +118,25 @@ fn limit_files(cgroups: &str) -> Vec<PathBuf> {
     files
 }
 
+/// Number of consecutive checks that trim after the load has shrunk. On a busy machine, the memory of a
+/// deleted topic may be freed many seconds after its deletion.
+const TRIMS_PER_SHRINK: u8 = 5;
+
 /// Returns free heap pages to the system after the node's load has shrunk. Without this, the allocator would
 /// keep most of them.
 #[derive(Debug)]
 pub(super) struct Trimmer {
     /// Peak numbers of connections and partitions since the last trim.
     peaks: [u64; 2],
-    /// Whether the next check must trim again. Each trim is repeated once, because deletions finish in the
+    /// Number of coming checks that must trim. Each trim is repeated, because deletions finish in the
     /// background.
-    is_repeat_due: bool,
+    trims_due: u8,
 }
 
 impl Trimmer {
     /// Creates a trimmer whose first check releases the memory that recovery used.
     pub(super) fn new() -> Self {
-        Self { peaks: [0; 2], is_repeat_due: true }
+        Self { peaks: [0; 2], trims_due: 1 }
     }
 
     /// Trims the heap if either count has fallen by a quarter from its peak. A trim locks the allocator, so
@@ -151,7 +155,9 @@ impl Trimmer {
         let has_shrunk = counts.iter().zip(self.peaks).any(|(count, peak)| count * 4 <= peak * 3 && peak > 0);
         self.peaks =
             std::array::from_fn(|at| if has_shrunk { counts[at] } else { counts[at].max(self.peaks[at]) });
-        std::mem::replace(&mut self.is_repeat_due, has_shrunk) || has_shrunk
+        let due = if has_shrunk { TRIMS_PER_SHRINK } else { self.trims_due };
+        self.trims_due = due.saturating_sub(1);
+        due > 0
     }
 }
 
@@ -195,10 +201,11 @@ mod tests {
     #[test]
     fn trims_only_at_startup_and_when_load_shrinks() {
         let mut trimmer = Trimmer::new();
-        let counts = [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
+        let counts =
+            [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
         assert_eq!(
             counts.map(|counts| trimmer.is_due(counts)),
-            [true, false, false, true, true, false, true]
+            [true, false, false, true, true, true, true, true, false, true]
         );
     }
 }
