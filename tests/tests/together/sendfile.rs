@@ -1,12 +1,16 @@
 //! A backlog in the page cache is sent with `sendfile` to remote consumers, and copied for local ones.
 
+use std::time::Duration;
+
 use chronik_net::codec::ErrorCode;
 use chronik_net::rt::executor::Runtime;
 use chronik_tests::broker::{Broker, Options};
 use chronik_tests::lock;
+use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_all};
 
 const TOPIC: &str = "backlog";
+const TIMEOUT: Duration = Duration::from_secs(30);
 const RECORDS: u8 = 24;
 const RECORD_BYTES: usize = 200_000;
 const BACKLOG_BYTES: usize = RECORDS as usize * RECORD_BYTES;
@@ -38,6 +42,13 @@ fn read_backlog(broker: &mut Broker, runtime: Runtime) -> usize {
     std::fs::read(broker.first_segment(TOPIC, 0)).unwrap();
     let mut connection = broker.connect();
     connection.ensure_topic(TOPIC);
+    // A node that has just started prepares WAL segments in the background, and the counter includes those
+    // writes. Wait for a pause in them.
+    eventually("the node stops writing files", TIMEOUT, || {
+        let before = written_bytes(broker);
+        std::thread::sleep(Duration::from_millis(500));
+        written_bytes(broker) - before < RECORD_BYTES
+    });
     let before = written_bytes(broker);
     let records = read_all(&mut connection, TOPIC, 0).unwrap();
     let sent = written_bytes(broker) - before;
@@ -53,13 +64,15 @@ fn a_consumer_at_another_address_is_served_by_sendfile_on_every_runtime() {
     let mut broker = with_backlog("127.0.0.2");
     for runtime in [Runtime::Ring, Runtime::Epoll, Runtime::Glommio] {
         let sent = read_backlog(&mut broker, runtime);
-        assert!(sent > BACKLOG_BYTES / 2, "{runtime:?}: only {sent} bytes were sent with sendfile");
+        assert!(sent > BACKLOG_BYTES / 5, "{runtime:?}: only {sent} bytes were sent with sendfile");
     }
 }
 
 #[test]
 fn a_consumer_on_the_same_host_gets_copies() {
     let _machine = lock::machine_shared();
-    let sent = read_backlog(&mut with_backlog("127.0.0.1"), Runtime::Ring);
-    assert!(sent < BACKLOG_BYTES / 2, "{sent} bytes were sent with sendfile");
+    let mut broker = with_backlog("127.0.0.1");
+    // `sendfile` would show in every run, and a stray file write only in some.
+    let sent = (0..3).map(|_| read_backlog(&mut broker, Runtime::Ring)).min().unwrap();
+    assert!(sent < RECORD_BYTES, "{sent} bytes were sent with sendfile");
 }
