@@ -81,9 +81,9 @@ pub struct RepairedGroup {
     pub entries: Vec<EntryLocation>,
 }
 
-/// Rewrites all WALs of a data directory for `log repair`, replacing the corrupt Raft groups with `mended`.
+/// Rewrites all WALs of a data directory for `log repair`, replacing the corrupt Raft groups with `repaired`.
 /// Like a change of the number of shards, this is atomic: the old WALs, including their corruption, stay
-/// authoritative until the final switch. A corrupt group that is not in `mended` is dropped.
+/// authoritative until the final switch. A corrupt group that is not in `repaired` is dropped.
 ///
 /// # Errors
 /// See [`ReshardError`].
@@ -92,11 +92,11 @@ pub fn mend(
     data_directory: &Path,
     identity: Identity,
     template: &WalConfig,
-    mended: &BTreeMap<RaftGroupId, RepairedGroup>,
+    repaired: &BTreeMap<RaftGroupId, RepairedGroup>,
 ) -> Result<Identity, ReshardError> {
     let identity = finish_switch(disk, data_directory, identity)?;
     let shards = identity.shards;
-    rewrite(disk, data_directory, identity, shards, template, Some(mended))
+    rewrite(disk, data_directory, identity, shards, template, Some(repaired))
 }
 
 fn rewrite(
@@ -105,7 +105,7 @@ fn rewrite(
     identity: Identity,
     shards: u16,
     template: &WalConfig,
-    mended: Option<&BTreeMap<RaftGroupId, RepairedGroup>>,
+    repaired: Option<&BTreeMap<RaftGroupId, RepairedGroup>>,
 ) -> Result<Identity, ReshardError> {
     let template = &WalConfig { partitions: data_directory.join(PARTITIONS), ..template.clone() };
     let root = identity.wal_root(data_directory).to_owned();
@@ -115,7 +115,7 @@ fn rewrite(
         disk.sync_dir(&root)?;
     }
     create_dirs_durably(disk, &new)?;
-    write_all(disk, &root, &identity, shards, template, mended)?;
+    write_all(disk, &root, &identity, shards, template, repaired)?;
     // ORDER: every new WAL is durable, including its directory entries, before the identity file makes the
     // new WALs authoritative.
     let identity = Identity { shards, wal_switch: true, ..identity };
@@ -170,7 +170,7 @@ fn write_all(
     identity: &Identity,
     shards: u16,
     template: &WalConfig,
-    mended: Option<&BTreeMap<RaftGroupId, RepairedGroup>>,
+    repaired: Option<&BTreeMap<RaftGroupId, RepairedGroup>>,
 ) -> Result<(), ReshardError> {
     let mut writers = Vec::new();
     for shard in 0..shards {
@@ -184,14 +184,14 @@ fn write_all(
     for shard in 0..identity.shards {
         let config = shard_config(template, &wal_root.join("wal"), identity, ShardId(shard));
         let recovered = recover_with_cache(disk, &config)?;
-        if !recovered.damage.is_empty() && mended.is_none() {
+        if !recovered.damage.is_empty() && repaired.is_none() {
             return Err(ReshardError::Damaged(ShardId(shard)));
         }
         let mut groups = recovered.groups;
         groups.retain(|&group, _| recovered.damage.reason(group).is_none());
-        for (&group, mended) in mended.into_iter().flatten() {
+        for (&group, repaired) in repaired.into_iter().flatten() {
             if shard_of(group, identity.shards) == ShardId(shard) {
-                groups.insert(group, mended.as_recovered());
+                groups.insert(group, repaired.as_recovered());
             }
         }
         let mut reader = EntryReader::new(disk, &config);

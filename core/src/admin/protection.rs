@@ -91,8 +91,8 @@ impl Protection {
             (None, Some(_)) => Self::certified(visitor),
             (None, None) => None,
         };
-        let is_stranger = known.is_none();
-        if is_stranger && self.identity.is_some() {
+        let is_anonymous = known.is_none();
+        if is_anonymous && self.identity.is_some() {
             return Err(Response::error(
                 401,
                 "present a client certificate, or authenticate as a user of the cluster",
@@ -102,7 +102,7 @@ impl Protection {
         let access = Access::new(&self.security, state, &identity, visitor.address, NAME);
         match access.may_on_cluster(Operation::Describe) {
             true => Ok(()),
-            false if is_stranger => {
+            false if is_anonymous => {
                 Err(Response::error(401, "authenticate as a user with DESCRIBE permission on the cluster"))
             }
             false => {

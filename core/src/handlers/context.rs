@@ -155,12 +155,12 @@ impl Connection {
     /// as the anonymous principal.
     #[must_use]
     pub fn access(&self, context: &HandlerContext, api: &'static str) -> Access {
-        let stranger;
+        let anonymous;
         let identity = match self.client.identity() {
             Some(identity) => identity,
             None => {
-                stranger = Identity::anonymous();
-                &stranger
+                anonymous = Identity::anonymous();
+                &anonymous
             }
         };
         let snapshot = context.router.snapshot();

@@ -14,7 +14,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use crate::connection::Connection;
 use crate::error::error_name;
-use crate::transport::{Stranger, denied};
+use crate::transport::{AuthenticationFailure, denied};
 
 /// The first SaslHandshake version with which SASL tokens are sent in SaslAuthenticate requests.
 const HANDSHAKE_VERSION: i16 = 1;
@@ -55,7 +55,10 @@ pub(super) fn log_in(connection: &mut Connection, login: &ClientLogin) -> io::Re
         match ResponseError::try_from_code(answer.error_code) {
             None => {}
             Some(ResponseError::SaslAuthenticationFailed) => {
-                return Err(Stranger(format!("{mechanism} authentication failed for {who}: {why}")).into());
+                return Err(AuthenticationFailure(format!(
+                    "{mechanism} authentication failed for {who}: {why}"
+                ))
+                .into());
             }
             Some(error) => {
                 return Err(denied(format!(

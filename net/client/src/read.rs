@@ -139,7 +139,7 @@ impl Reader {
         if !self.positions.is_empty() {
             self.positions.rotate_left(1);
         }
-        self.mend(brokers, trouble)?;
+        self.recover(brokers, trouble)?;
         Ok(has_records)
     }
 
@@ -165,7 +165,7 @@ impl Reader {
     }
 
     /// Refreshes the leaders if some partition could not be read.
-    fn mend(&mut self, brokers: &mut Brokers, trouble: Option<String>) -> Result<(), Error> {
+    fn recover(&mut self, brokers: &mut Brokers, trouble: Option<String>) -> Result<(), Error> {
         let Some(why) = trouble else {
             self.stuck = None;
             return Ok(());

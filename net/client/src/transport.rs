@@ -83,17 +83,17 @@ pub(crate) fn denied(why: impl Into<String>) -> io::Error {
 /// attempts would look like password guessing.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Stranger(pub(crate) String);
+pub(crate) struct AuthenticationFailure(pub(crate) String);
 
-impl From<Stranger> for io::Error {
-    fn from(stranger: Stranger) -> Self {
-        Self::new(io::ErrorKind::PermissionDenied, stranger)
+impl From<AuthenticationFailure> for io::Error {
+    fn from(cause: AuthenticationFailure) -> Self {
+        Self::new(io::ErrorKind::PermissionDenied, cause)
     }
 }
 
 /// Whether every node would return the same error.
 pub(crate) fn is_authentication_failure(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|cause| cause.is::<Stranger>())
+    error.get_ref().is_some_and(|cause| cause.is::<AuthenticationFailure>())
 }
 
 /// Whether retrying on this node is pointless.

@@ -61,7 +61,7 @@ pub type IsForHost = fn(&CertificateDer<'_>, &str) -> bool;
 pub struct LinkSecurity {
     secured: Option<Secured>,
     /// Rate limit for logging peers that are rejected before they have identified themselves.
-    strangers: LogRateLimit,
+    unauthenticated_log: LogRateLimit,
     /// Hosts from which new nodes may join.
     joining: Vec<String>,
 }
@@ -114,7 +114,7 @@ impl LinkSecurity {
 
     /// Whether the rate limit allows logging the rejection of an unidentified peer.
     pub(super) fn should_log_unidentified_peer(&self) -> bool {
-        self.strangers.is_due()
+        self.unauthenticated_log.is_due()
     }
 
     /// Selects the listening side's TLS configuration based on the connection's first byte, or `None` for

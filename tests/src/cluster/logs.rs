@@ -29,7 +29,7 @@ mod tests {
     #[test]
     fn errors_and_panics_are_found_and_expected_errors_are_not() {
         let error = "2026-11-21T11:00:00Z ERROR chronik: a disk is damaged";
-        let info = "2026-11-21T11:00:00Z INFO chronik: an ERROR was mended";
+        let info = "2026-11-21T11:00:00Z INFO chronik: an ERROR was repaired";
         assert_eq!(first_bad_line(&format!("{info}\n{error}"), &[]), Some(error));
         assert_eq!(first_bad_line(error, &["damaged".into()]), None);
         let panic = "thread 'main' panicked at core/src/lib.rs";

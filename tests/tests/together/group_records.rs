@@ -174,7 +174,7 @@ fn serve(
         for action in actions {
             match action {
                 Action::Reply { response: GroupResponse::Modern(response), .. } => answer = Some(response),
-                Action::Share(errand) => coordinator.share_answered(&errand, 0, wall_ms),
+                Action::Share(request) => coordinator.share_answered(&request, 0, wall_ms),
                 Action::Append { token, records, .. } => {
                     let mut batch = BatchBuilder::new();
                     for record in records {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use chronik_net_codec::ErrorCode;
 use uuid::Uuid;
 
-use super::errands::SharedTopic;
 use super::member::{Current, Member, Profile, Progress, Unit, Units};
 use super::patterns::Pattern;
 use super::records::Part;
+use super::share_requests::SharedTopic;
 use super::streams::Application;
 use super::{Kind, Limits, Settings};
 use crate::Name;

@@ -13,7 +13,7 @@
 //! 2. `membership`: heartbeat handling. `renewal`: the fast path for heartbeats in a stable group. `records`,
 //!    `log`: persistence.
 //! 3. `consumer`, `patterns`, `classic`, `migration`: consumer groups. `streams`, `topology`: streams groups.
-//!    `share`, `errands`: share groups.
+//!    `share`, `share_requests`: share groups.
 //! 4. `commits`, `describe`: offsets and admin requests.
 //!
 //! # Invariants
@@ -28,7 +28,6 @@ mod classic;
 mod commits;
 mod consumer;
 mod describe;
-mod errands;
 mod group;
 mod log;
 mod member;
@@ -41,6 +40,7 @@ mod records;
 mod renewal;
 mod settings;
 mod share;
+mod share_requests;
 mod streams;
 mod target;
 mod topology;
@@ -55,8 +55,8 @@ use chronik_net_codec::{ErrorCode, Fault, Wire};
 pub use self::renewal::Renewal;
 pub use self::settings::{Kind, Limits, Settings, ShareSettings, StartAt};
 
-use self::errands::ShareCoordinatorRequests;
 use self::group::ModernGroup;
+use self::share_requests::ShareCoordinatorRequests;
 use super::member::Waiter;
 use super::{AppendToken, GroupCoordinator, GroupResponse, Name};
 
@@ -77,7 +77,7 @@ pub(super) struct ModernGroups {
     /// A counter that is incremented on each change of the cluster metadata. A group rechecks its topics if
     /// it last checked them at an older version.
     pub(super) topics_version: u64,
-    errands: ShareCoordinatorRequests,
+    share_requests: ShareCoordinatorRequests,
     /// The last group checked by the expiry scan in progress.
     expiry_cursor: Option<Name>,
 }

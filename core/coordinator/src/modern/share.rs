@@ -1,7 +1,8 @@
 //! The group coordinator's part of share groups: membership and admin requests for start offsets.
 //!
 //! An assignment only tells members which partitions to fetch from. Partition leaders decide which records
-//! each member gets. Share coordinators store the delivery state, and `errands` sends the requests to them.
+//! each member gets. Share coordinators store the delivery state, and `share_requests` sends the requests to
+//! them.
 
 use chronik_net_codec::modern::{
     AlterShareOffsets, AlteredStart, ChangedOffsets, DeleteShareOffsets, DeletedStarts, DescribeShareOffsets,
@@ -10,9 +11,9 @@ use chronik_net_codec::modern::{
 use chronik_net_codec::{ErrorCode, Fault};
 use kafka_protocol::messages::DeleteGroupsRequest;
 
-use super::errands::{Purpose, Then};
 use super::group::ModernGroup;
 use super::member::LEAVES;
+use super::share_requests::{Purpose, Then};
 use super::{Kind, Sender, is_blank, require, require_small};
 use crate::member::Waiter;
 use crate::share::{MEMBER_ID_BYTES_MAX, Operation, ShareKey};
@@ -94,7 +95,7 @@ impl GroupCoordinator {
             });
         }
         let group = GroupStarts { group_id: asked.group_id.clone(), topics, fault: Fault::default() };
-        let call = self.modern.errands.next_call();
+        let call = self.modern.share_requests.next_call();
         let then = Then::Describe { group, missing: wanted.len() };
         for (place, key) in wanted {
             self.send_share_request(key, Operation::Summary, Purpose::Describe { call, place });

@@ -91,7 +91,7 @@ pub(super) struct Bench {
     pub(super) config: GroupConfig,
     pub(super) topics: Table,
     /// The requests sent to share coordinators.
-    pub(super) errands: Vec<share::ShareMessage>,
+    pub(super) share_requests: Vec<share::ShareMessage>,
     next_call: u64,
     next_id: u128,
 }
@@ -112,7 +112,7 @@ impl Bench {
             now_ms: 0,
             config,
             topics: table(),
-            errands: Vec::new(),
+            share_requests: Vec::new(),
             next_call: 1,
             next_id: 0,
         };
@@ -162,7 +162,7 @@ impl Bench {
                         assert_encodes(&response, version);
                         self.replies.insert(call, response);
                     }
-                    Action::Share(message) => self.errands.push(message),
+                    Action::Share(message) => self.share_requests.push(message),
                     Action::Mark(order) => panic!("a group coordinator must not request markers: {order:?}"),
                     Action::Append { token, records, producer: _ } => {
                         assert!(!records.is_empty());

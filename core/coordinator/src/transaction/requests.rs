@@ -128,7 +128,7 @@ impl TransactionCoordinator {
         let Some(value) = value else {
             return self.wait(call, id, TransactionOperation::Add { producer, partitions, version });
         };
-        if let Some(error) = stranger(value, producer) {
+        if let Some(error) = producer_mismatch(value, producer) {
             return self.refuse(call, error);
         }
         let Some(partitions) = self.named(&partitions) else {
@@ -177,7 +177,7 @@ impl TransactionCoordinator {
     ) -> Result<Vec<bool>, ErrorCode> {
         let value = self.transactions.get(id).and_then(|known| known.value.as_ref());
         let value = value.ok_or(ErrorCode::InvalidProducerIdMapping)?;
-        if let Some(error) = stranger(value, producer) {
+        if let Some(error) = producer_mismatch(value, producer) {
             return Err(error);
         }
         if value.state.is_ending() {
@@ -294,7 +294,7 @@ impl TransactionValue {
         commits: bool,
         is_moving: bool,
     ) -> Result<End, ErrorCode> {
-        if let Some(error) = stranger(self, producer) {
+        if let Some(error) = producer_mismatch(self, producer) {
             return Err(error);
         }
         if is_moving {
@@ -356,7 +356,7 @@ impl TransactionValue {
 }
 
 /// Returns an error if the producer id or epoch is not the current one for the transactional id.
-fn stranger(value: &TransactionValue, producer: ProducerEpoch) -> Option<ErrorCode> {
+fn producer_mismatch(value: &TransactionValue, producer: ProducerEpoch) -> Option<ErrorCode> {
     match value.producer_id == producer.id {
         false => Some(ErrorCode::InvalidProducerIdMapping),
         true => (value.epoch != producer.epoch).then_some(ErrorCode::ProducerFenced),

@@ -204,17 +204,17 @@ fn plain_endpoint_without_acls_is_open_to_everyone() {
 fn https_authenticates_clients_by_certificate() {
     let place = Place::new();
     let site = Site::new(https(place.identity(50), None));
-    let stranger = place.client(None);
+    let anonymous = place.client(None);
     assert_eq!(
-        site.secured(&stranger, "/health/live", "").unwrap().0,
+        site.secured(&anonymous, "/health/live", "").unwrap().0,
         200,
         "health probes must not need a certificate"
     );
-    assert_eq!(site.secured(&stranger, "/nothing", "").unwrap().0, 404);
+    assert_eq!(site.secured(&anonymous, "/nothing", "").unwrap().0, 404);
     for path in
         ["/", "/metrics", "/v1/status", "/v1/cluster", "/v1/partitions", "/v1/groups", "/v1/transactions"]
     {
-        let (status, answer) = site.secured(&stranger, path, "").unwrap();
+        let (status, answer) = site.secured(&anonymous, path, "").unwrap();
         assert_eq!(status, 401, "{path}");
         assert!(answer.contains("\r\nWWW-Authenticate: Basic realm="), "{answer}");
     }
@@ -260,8 +260,8 @@ fn reloaded_certificate_applies_to_new_connections() {
 fn users_are_authenticated_and_authorized() {
     let place = Place::new();
     let site = Site::new(https(place.identity(50), authorization(true)));
-    let stranger = place.client(None);
-    let ask = |header: &str| site.secured(&stranger, "/v1/cluster", header).unwrap();
+    let anonymous = place.client(None);
+    let ask = |header: &str| site.secured(&anonymous, "/v1/cluster", header).unwrap();
     assert_eq!(ask(&basic("alice", PASSWORD)).0, 200);
     let (status, answer) = ask(&basic("bob", PASSWORD));
     assert!(
@@ -293,7 +293,7 @@ fn users_are_authenticated_and_authorized() {
     let client = |name: &str| place.client(Some(&place.authority.client(name, 5).unwrap()));
     assert_eq!(site.secured(&client("root"), "/metrics", "").unwrap().0, 200, "a super user must be allowed");
     assert_eq!(site.secured(&client("anybody"), "/metrics", "").unwrap().0, 403);
-    let (_, metrics) = site.secured(&stranger, "/metrics", &basic("alice", PASSWORD)).unwrap();
+    let (_, metrics) = site.secured(&anonymous, "/metrics", &basic("alice", PASSWORD)).unwrap();
     for line in [
         "logins_total{mechanism=\"HTTP\",outcome=\"succeeded\"} 3",
         "logins_total{mechanism=\"HTTP\",outcome=\"failed\"} 4",

@@ -168,7 +168,7 @@ struct Repair<'a> {
     store: FileStore,
     shards: Vec<(Recovered, WalConfig)>,
     report: Report,
-    mended: BTreeMap<RaftGroupId, RepairedGroup>,
+    repaired: BTreeMap<RaftGroupId, RepairedGroup>,
     /// Partition files that must be synced before a checkpoint refers to them.
     files: Vec<(PartitionIdentity, Salvaged)>,
     /// A corrupt partition that has other replicas.
@@ -194,7 +194,7 @@ impl<'a> Repair<'a> {
             store: FileStore { data_dir: data_dir.join("data"), cache },
             shards,
             report: Report::default(),
-            mended: BTreeMap::new(),
+            repaired: BTreeMap::new(),
             files: Vec::new(),
             shared: None,
         })
@@ -298,8 +298,8 @@ impl<'a> Repair<'a> {
             reason,
         });
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
-        let mended = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
-        self.mended.insert(name.group, mended);
+        let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
+        self.repaired.insert(name.group, repaired);
         self.files.extend(prefix.files.map(|files| (name, files)));
     }
 
@@ -316,7 +316,7 @@ impl<'a> Repair<'a> {
         for (name, salvaged) in &self.files {
             PartitionLog::sync_salvaged(self.disk, &self.store, name, salvaged)?;
         }
-        mend(self.disk, data_dir, identity, template, &self.mended)?;
+        mend(self.disk, data_dir, identity, template, &self.repaired)?;
         self.report.repaired = true;
         Ok(())
     }

@@ -164,9 +164,9 @@ fn partition_keeps_the_entries_before_the_corruption() {
     assert!(run(&disk, true).unwrap().is_sound());
     let after = recovered(&disk);
     assert!(after.damage.is_empty());
-    let mended = &after.groups[&GROUPS[0]];
-    assert_eq!(mended.entries.len(), 5, "the term's initial empty entry and four batches must survive");
-    let hard = mended.state.as_ref().unwrap().hard;
+    let repaired = &after.groups[&GROUPS[0]];
+    assert_eq!(repaired.entries.len(), 5, "the term's initial empty entry and four batches must survive");
+    let hard = repaired.state.as_ref().unwrap().hard;
     assert_eq!((hard.term, hard.commit), (Term(3 + TERM_INCREASE), RaftIndex(5)));
     assert_eq!(after.groups[&GROUPS[1]].entries.len(), 10, "the other partition is unchanged");
     assert_eq!(run(&disk, true).unwrap(), Report::default());

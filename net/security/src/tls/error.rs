@@ -4,17 +4,17 @@ use std::fmt::Display;
 
 /// A file or a setting that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{place}: {wrong}; {mend}")]
+#[error("{place}: {wrong}; {remedy}")]
 pub struct TlsError {
     place: String,
     wrong: String,
-    mend: String,
+    remedy: String,
 }
 
 impl TlsError {
     /// Creates an error. `place` is a file or a setting. No argument may contain any part of a private key.
-    pub fn new(place: impl Display, wrong: impl Display, mend: impl Display) -> Self {
-        Self { place: one_line(place), wrong: one_line(wrong), mend: one_line(mend) }
+    pub fn new(place: impl Display, wrong: impl Display, remedy: impl Display) -> Self {
+        Self { place: one_line(place), wrong: one_line(wrong), remedy: one_line(remedy) }
     }
 }
 

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use chronik_net_codec::modern::{Assignment, KeyValue, Partitions, Tasks, TopicPartitions, Topology};
 
 use super::super::Kind;
-use super::super::errands::SharedTopic;
 use super::super::group::ModernGroup;
 use super::super::member::{Current, Held, Profile, Progress, Source, Units, listed, tasks, units};
+use super::super::share_requests::SharedTopic;
 use super::Part;
 use super::values::*;
 use crate::records::RecordError;

@@ -19,15 +19,18 @@ fn join(bench: &mut Bench, member: &str) -> Result<Vec<i32>, i16> {
 /// Advances the clock briefly, and replies with `error` to every state change request that was sent to a
 /// share coordinator. Returns those requests.
 fn serve(bench: &mut Bench, error: ErrorCode) -> Vec<(Operation, i32, i64)> {
-    bench.errands.clear();
+    bench.share_requests.clear();
     bench.advance(200);
-    let errands: Vec<_> =
-        bench.errands.drain(..).filter(|errand| errand.operation != Operation::Summary).collect();
-    errands
+    let share_requests: Vec<_> =
+        bench.share_requests.drain(..).filter(|request| request.operation != Operation::Summary).collect();
+    share_requests
         .iter()
-        .for_each(|errand| bench.coordinator.share_answered(&errand.answer(error), bench.now_ms, EPOCH_MS));
+        .for_each(|request| bench.coordinator.share_answered(&request.answer(error), bench.now_ms, EPOCH_MS));
     bench.drain();
-    errands.iter().map(|errand| (errand.operation, errand.key.partition, errand.state.start_offset)).collect()
+    share_requests
+        .iter()
+        .map(|request| (request.operation, request.key.partition, request.state.start_offset))
+        .collect()
 }
 
 #[test]

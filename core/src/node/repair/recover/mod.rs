@@ -114,7 +114,7 @@ impl Recovery<'_> {
         for (name, salvaged) in &repair.files {
             PartitionLog::sync_salvaged(repair.disk, &repair.store, name, salvaged)?;
         }
-        mend(repair.disk, data_dir, identity, &template, &repair.mended)?;
+        mend(repair.disk, data_dir, identity, &template, &repair.repaired)?;
         outdated::clear(repair.disk, data_dir)
             .map_err(WalError::io("removal of the outdated marker", data_dir))?;
         Ok(survey)
@@ -172,8 +172,8 @@ impl Recovery<'_> {
         }
         prefix.become_sole_voter(peer);
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
-        let mended = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
-        self.repair.mended.insert(name.group, mended);
+        let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
+        self.repair.repaired.insert(name.group, repaired);
         self.repair.files.extend(prefix.files.map(|files| (name, files)));
     }
 
@@ -194,8 +194,8 @@ impl Recovery<'_> {
             base_offset: prefix.next_offset,
         };
         group.snapshot_data = image::encode(&state).into();
-        let mended = RepairedGroup { state: group, flushed: None, entries: Vec::new() };
-        self.repair.mended.insert(RaftGroupId::METADATA, mended);
+        let repaired = RepairedGroup { state: group, flushed: None, entries: Vec::new() };
+        self.repair.repaired.insert(RaftGroupId::METADATA, repaired);
     }
 }
 

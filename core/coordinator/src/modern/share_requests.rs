@@ -1,5 +1,5 @@
-//! Requests from a group coordinator to share coordinators (called `errands` in the code). They initialize,
-//! reset, delete or summarize the share-partition states of a group.
+//! Requests from a group coordinator to share coordinators. They initialize, reset, delete or summarize the
+//! share-partition states of a group.
 //!
 //! A request is resent until it gets a reply, so all requests are idempotent. ORDER: a request is sent only
 //! after the group record that describes it is committed, so that a new coordinator can resume unfinished
@@ -185,9 +185,9 @@ impl GroupCoordinator {
         let key = ShareKey { group: group.id.clone(), topic_id, partition };
         let message = self.send_share_request(key.clone(), operation, Purpose::Change);
         message.state = ShareState { state_epoch: group.epoch, start_offset, ..ShareState::default() };
-        let (number, errands) = (message.number, &mut self.modern.errands);
-        if let Some(older) = errands.changes.insert(key, number) {
-            errands.open.remove(&older);
+        let (number, share_requests) = (message.number, &mut self.modern.share_requests);
+        if let Some(older) = share_requests.changes.insert(key, number) {
+            share_requests.open.remove(&older);
         }
     }
 
@@ -198,14 +198,17 @@ impl GroupCoordinator {
         operation: Operation,
         purpose: Purpose,
     ) -> &mut ShareMessage {
-        let last =
-            self.modern.errands.last_number.unwrap_or_else(|| (self.random_id().as_u128() >> 66) as i64);
-        let number = *self.modern.errands.last_number.insert(last + 1);
+        let last = self
+            .modern
+            .share_requests
+            .last_number
+            .unwrap_or_else(|| (self.random_id().as_u128() >> 66) as i64);
+        let number = *self.modern.share_requests.last_number.insert(last + 1);
         self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.clock.now_ms);
         let message = ShareMessage { number, operation, key, ..ShareMessage::default() };
         &mut self
             .modern
-            .errands
+            .share_requests
             .open
             .entry(number)
             .or_insert(ShareCoordinatorRequest { message, purpose, after: None, is_sent: false })
@@ -215,20 +218,20 @@ impl GroupCoordinator {
     /// Sends or resends a request when its timer fires.
     pub(crate) fn on_share_request_timer(&mut self, number: i64) {
         let mark = self.append_mark();
-        let ShareCoordinatorRequests { open, calls, .. } = &mut self.modern.errands;
-        let Some(errand) = open.get_mut(&number) else { return };
-        let is_wanted = match errand.purpose {
+        let ShareCoordinatorRequests { open, calls, .. } = &mut self.modern.share_requests;
+        let Some(request) = open.get_mut(&number) else { return };
+        let is_wanted = match request.purpose {
             Purpose::Change => true,
-            Purpose::Position => !errand.is_sent,
+            Purpose::Position => !request.is_sent,
             Purpose::Describe { call, .. } => calls.contains_key(&call),
         };
         if !is_wanted {
             return drop(open.remove(&number));
         }
         let mut wait_ms = AGAIN_MS / 10;
-        if self.in_flight.range(..*errand.after.get_or_insert(mark)).next().is_none() {
-            self.actions.push(Action::Share(errand.message.clone()));
-            (errand.is_sent, wait_ms) = (true, AGAIN_MS * 10);
+        if self.in_flight.range(..*request.after.get_or_insert(mark)).next().is_none() {
+            self.actions.push(Action::Share(request.message.clone()));
+            (request.is_sent, wait_ms) = (true, AGAIN_MS * 10);
         }
         self.timers.schedule(TimerKey::ShareCoordinatorRequest(number), self.deadline_in(wait_ms));
     }
@@ -237,13 +240,15 @@ impl GroupCoordinator {
     pub fn share_answered(&mut self, answer: &ShareMessage, now_ms: u64, wall_ms: i64) {
         self.clock = crate::service::Clock { now_ms, wall_ms };
         let timer = TimerKey::ShareCoordinatorRequest(answer.number);
-        let Some(purpose) = self.modern.errands.open.get(&answer.number).map(|errand| errand.purpose) else {
+        let Some(purpose) =
+            self.modern.share_requests.open.get(&answer.number).map(|request| request.purpose)
+        else {
             return;
         };
         if !answer.is_final() && answer.operation != Operation::End {
             return self.timers.schedule(timer, self.deadline_in(AGAIN_MS));
         }
-        self.modern.errands.open.remove(&answer.number);
+        self.modern.share_requests.open.remove(&answer.number);
         self.timers.cancel(&timer);
         let ShareKey { group, topic_id, partition } = &answer.key;
         match purpose {
@@ -261,7 +266,7 @@ impl GroupCoordinator {
 
     fn state_has_changed(&mut self, answer: &ShareMessage) {
         let ShareKey { group: id, topic_id, .. } = &answer.key;
-        self.modern.errands.changes.remove(&answer.key);
+        self.modern.share_requests.changes.remove(&answer.key);
         let Some(mut group) = self.modern.groups.remove(id) else { return };
         // If the state epoch is higher than the group epoch, the state was left by an earlier group with the
         // same id.
@@ -269,7 +274,7 @@ impl GroupCoordinator {
             group.epoch = answer.state.state_epoch;
             group.raise_epoch();
         }
-        if !self.modern.errands.is_changing(id, Some(*topic_id)) {
+        if !self.modern.share_requests.is_changing(id, Some(*topic_id)) {
             match group.shared.get_mut(topic_id) {
                 Some(topic) if !topic.is_being_deleted => topic.ready_count = topic.wanted_count,
                 _ => drop(group.shared.remove(topic_id)),
@@ -278,12 +283,12 @@ impl GroupCoordinator {
         }
         // Write the record only when the changes of all topics are done. The topics share one record, and a
         // new coordinator can safely repeat all changes.
-        if !self.modern.errands.is_changing(id, None) {
+        if !self.modern.share_requests.is_changing(id, None) {
             group.changed.insert(Part::Topics);
             self.timers.schedule_by(TimerKey::Positions(id.clone()), self.clock.now_ms);
         }
         self.put_back(group);
-        let calls = self.modern.errands.calls.iter().filter(|(_, (_, group, _))| group == id);
+        let calls = self.modern.share_requests.calls.iter().filter(|(_, (_, group, _))| group == id);
         for call in calls.map(|(call, _)| *call).collect::<Vec<_>>() {
             match answer.code() {
                 ErrorCode::FencedStateEpoch => self.refuse_call(call, ResponseError::CoordinatorNotAvailable),
@@ -296,7 +301,8 @@ impl GroupCoordinator {
     /// first provides the start offset. The partition leader then provides the end offset, from which the lag
     /// is computed.
     fn fill_row(&mut self, call: u64, place: (usize, usize), answer: &ShareMessage) {
-        let Some((_, _, Then::Describe { group, missing })) = self.modern.errands.calls.get_mut(&call) else {
+        let Some((_, _, Then::Describe { group, missing })) = self.modern.share_requests.calls.get_mut(&call)
+        else {
             return;
         };
         let row = &mut group.topics[place.0].partitions[place.1];
@@ -340,24 +346,24 @@ impl GroupCoordinator {
     }
 
     pub(super) fn await_changes(&mut self, waiter: Waiter, group: &Name, then: Then) {
-        let call = self.modern.errands.next_call();
+        let call = self.modern.share_requests.next_call();
         self.await_share_requests(call, waiter, group, then);
     }
 
     pub(super) fn await_share_requests(&mut self, call: u64, waiter: Waiter, group: &Name, then: Then) {
-        self.modern.errands.calls.insert(call, (waiter, group.clone(), then));
+        self.modern.share_requests.calls.insert(call, (waiter, group.clone(), then));
         let timeout_ms = u64::from(self.config.offsets_commit_timeout_ms.unsigned_abs());
         self.timers.schedule(TimerKey::Call(call), self.deadline_in(timeout_ms));
         self.end_call_if_done(call);
     }
 
     fn end_call_if_done(&mut self, call: u64) {
-        let errands = &mut self.modern.errands;
-        let is_done = errands.calls.get(&call).is_some_and(|(_, group, then)| match then {
+        let share_requests = &mut self.modern.share_requests;
+        let is_done = share_requests.calls.get(&call).is_some_and(|(_, group, then)| match then {
             Then::Describe { missing, .. } => *missing == 0,
-            _ => !errands.is_changing(group, None),
+            _ => !share_requests.is_changing(group, None),
         });
-        if is_done && let Some((waiter, _, then)) = errands.calls.remove(&call) {
+        if is_done && let Some((waiter, _, then)) = share_requests.calls.remove(&call) {
             self.timers.cancel(&TimerKey::Call(call));
             match then.into_response() {
                 Ok(response) => self.reply_when_committed(waiter, response),
@@ -368,7 +374,7 @@ impl GroupCoordinator {
 
     /// Fails a waiting client request. The state changes that the request started are not cancelled.
     pub(crate) fn refuse_call(&mut self, call: u64, error: ResponseError) {
-        let Some((waiter, _, then)) = self.modern.errands.calls.remove(&call) else { return };
+        let Some((waiter, _, then)) = self.modern.share_requests.calls.remove(&call) else { return };
         let response = match then.into_response() {
             Ok(response) => response.failed(error),
             Err(request) => {
@@ -380,7 +386,7 @@ impl GroupCoordinator {
 
     /// Fails all waiting calls and discards the modern groups after a loss of leadership.
     pub(crate) fn deactivate_modern(&mut self) {
-        while let Some((call, _)) = self.modern.errands.calls.first_key_value() {
+        while let Some((call, _)) = self.modern.share_requests.calls.first_key_value() {
             self.refuse_call(*call, ResponseError::NotCoordinator);
         }
         self.modern = Default::default();
