@@ -1,5 +1,5 @@
-//! Divides the node's memory budget (the `memory` setting) among its shards and their uses, and returns freed
-//! memory to the system. Runs on the main thread. `core/docs/resources.md` lists the individual limits.
+//! Divides the node's memory budget (the `memory` setting) among its shards and their uses. Runs on the main
+//! thread. `core/docs/resources.md` lists the individual limits.
 //!
 //! Each shard gets a fixed part of the budget, so that no counter is shared on the hot path.
 //!
@@ -118,49 +118,6 @@ fn limit_files(cgroups: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Number of consecutive checks that trim after the load has shrunk. On a busy machine, the memory of a
-/// deleted topic may be freed many seconds after its deletion.
-const TRIMS_PER_SHRINK: u8 = 5;
-
-/// Returns free heap pages to the system after the node's load has shrunk. Without this, the allocator would
-/// keep most of them.
-#[derive(Debug)]
-pub(super) struct Trimmer {
-    /// Peak numbers of connections and partitions since the last trim.
-    peaks: [u64; 2],
-    /// Number of coming checks that must trim. Each trim is repeated, because deletions finish in the
-    /// background.
-    trims_due: u8,
-}
-
-impl Trimmer {
-    /// Creates a trimmer whose first check releases the memory that recovery used.
-    pub(super) fn new() -> Self {
-        Self { peaks: [0; 2], trims_due: 1 }
-    }
-
-    /// Trims the heap if either count has fallen by a quarter from its peak. A trim locks the allocator, so
-    /// it is never done under steady load.
-    pub(super) fn check(&mut self, connections: u64, partitions: u64) {
-        if self.is_due([connections, partitions]) {
-            #[cfg(target_env = "gnu")]
-            // SAFETY: malloc_trim takes a number, and releases only memory that no allocation uses.
-            unsafe {
-                libc::malloc_trim(0);
-            }
-        }
-    }
-
-    fn is_due(&mut self, counts: [u64; 2]) -> bool {
-        let has_shrunk = counts.iter().zip(self.peaks).any(|(count, peak)| count * 4 <= peak * 3 && peak > 0);
-        self.peaks =
-            std::array::from_fn(|at| if has_shrunk { counts[at] } else { counts[at].max(self.peaks[at]) });
-        let due = if has_shrunk { TRIMS_PER_SHRINK } else { self.trims_due };
-        self.trims_due = due.saturating_sub(1);
-        due > 0
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,16 +153,5 @@ mod tests {
             "memory.high",
         ];
         assert_eq!(files, expected.map(|name| Path::new("/sys/fs/cgroup").join(name)));
-    }
-
-    #[test]
-    fn trims_only_at_startup_and_when_load_shrinks() {
-        let mut trimmer = Trimmer::new();
-        let counts =
-            [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
-        assert_eq!(
-            counts.map(|counts| trimmer.is_due(counts)),
-            [true, false, false, true, true, true, true, true, false, true]
-        );
     }
 }

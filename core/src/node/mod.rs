@@ -13,6 +13,7 @@ pub(crate) mod descriptors;
 mod disk_budget;
 mod dsync;
 pub mod dump;
+mod heap;
 mod memory;
 mod opening;
 pub mod outdated;

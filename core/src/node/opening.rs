@@ -26,7 +26,7 @@ use chronik_wal::identity::Identity;
 use chronik_wal::types::NodeId;
 use uuid::Uuid;
 
-use super::memory::Trimmer;
+use super::heap::Trimmer;
 use super::start::StartError;
 use crate::config::server::ServerConfig;
 use crate::metadata::recency::Freshness;

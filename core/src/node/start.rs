@@ -153,6 +153,7 @@ pub struct Opened {
 /// # Errors
 /// The first problem that prevents startup.
 pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
+    super::heap::configure();
     let runtime = choose_runtime(config)?;
     let (keepers, mut security) = CertificateReloaders::open(&config.security)?;
     let recency = Arc::new(Freshness::new(config.security.authorization.is_some()));
