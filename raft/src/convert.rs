@@ -13,6 +13,7 @@
 use bytes::Bytes;
 use chronik_wal::batch::removed;
 use chronik_wal::entry::{EntryKind, LogEntry};
+use chronik_wal::tiered::TieredEntry;
 use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType};
@@ -22,6 +23,9 @@ const CONTEXT_LOG_START: &[u8] = &[EntryKind::LogStart as u8];
 
 /// Context of an entry that records the offset up to which all replicas are compacted.
 const CONTEXT_COMPACTED_TO: &[u8] = &[EntryKind::CompactedTo as u8];
+
+/// Context of an entry of tiered storage.
+const CONTEXT_TIERED: &[u8] = &[EntryKind::Tiered as u8];
 
 /// Size of a record batch v2 header. A shorter payload is not a batch.
 const BATCH_HEADER_BYTES: usize = 61;
@@ -48,6 +52,7 @@ pub(crate) fn to_proposal(kind: EntryKind, data: Bytes) -> Entry {
         EntryKind::Empty | EntryKind::Batch => {}
         EntryKind::LogStart => raft_entry.context = Bytes::from_static(CONTEXT_LOG_START),
         EntryKind::CompactedTo => raft_entry.context = Bytes::from_static(CONTEXT_COMPACTED_TO),
+        EntryKind::Tiered => raft_entry.context = Bytes::from_static(CONTEXT_TIERED),
         EntryKind::ConfChange => raft_entry.set_entry_type(EntryType::EntryConfChange),
         EntryKind::ConfChangeV2 => raft_entry.set_entry_type(EntryType::EntryConfChangeV2),
     }
@@ -63,6 +68,7 @@ pub(crate) fn kind_of(entry: &Entry) -> Option<EntryKind> {
         (EntryType::EntryNormal, []) => Some(EntryKind::Batch),
         (EntryType::EntryNormal, CONTEXT_LOG_START) => Some(EntryKind::LogStart),
         (EntryType::EntryNormal, CONTEXT_COMPACTED_TO) => Some(EntryKind::CompactedTo),
+        (EntryType::EntryNormal, CONTEXT_TIERED) => Some(EntryKind::Tiered),
         (EntryType::EntryConfChange, []) => Some(EntryKind::ConfChange),
         (EntryType::EntryConfChangeV2, []) => Some(EntryKind::ConfChangeV2),
         _ => None,
@@ -134,6 +140,7 @@ pub(crate) fn is_well_formed(entry: &Entry) -> bool {
         Some(EntryKind::Empty) => true,
         Some(EntryKind::Batch) => is_batch(&entry.data),
         Some(EntryKind::LogStart | EntryKind::CompactedTo) => entry.data.len() == size_of::<i64>(),
+        Some(EntryKind::Tiered) => TieredEntry::decode(&entry.data).is_ok(),
         Some(EntryKind::ConfChange | EntryKind::ConfChangeV2) => configuration_change(entry).is_some(),
     }
 }

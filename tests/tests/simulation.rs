@@ -103,6 +103,24 @@ fn fresh_seeds_of_outages() {
     fresh(FRESH / 2, RunPlan::with_outages);
 }
 
+/// Tiered storage with all other features and faults.
+#[test]
+#[ignore = "slow: run it by name"]
+fn on_demand_fresh_seeds_of_tiered_storage() {
+    fresh(FRESH_CLUSTERS, RunPlan::with_tiering);
+}
+
+/// Also checks that these seeds exercise each part of tiered storage. Otherwise they would prove nothing.
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn tiered_storage_survives_all_other_faults() {
+    let reports = [1, 2].map(|seed| run(&RunPlan::with_tiering(seed)).unwrap_or_else(|why| panic!("{why}")));
+    for name in ["objects read", "objects deleted", "runs of objects", "object lists cleared", "store outage"]
+    {
+        assert!(reports.iter().any(|report| report.counts.contains_key(name)), "{name}: {reports:?}");
+    }
+}
+
 /// Checks that the runs of `fresh_seeds_of_outages` contain early acknowledgements and at least one permitted
 /// loss. Otherwise they would prove nothing.
 #[test]
@@ -436,6 +454,43 @@ fn planted_bugs_of_groups_are_found() {
         migrates: true,
         ..RunPlan::random(seed)
     });
+}
+
+/// Bugs that lose, hide or leak tiered records.
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_tiered_storage_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
+    // detected the bug, which keeps the suite fast.
+    let bugs = [
+        (Bug::ProposedBeforePut, 1, 0),
+        (Bug::LocalStartAhead, 1, 0),
+        (Bug::AnyObjectCounts, 1, 0),
+        (Bug::ExpiredByFirstOffset, 1, 0),
+        (Bug::ClearTakesWholeTerm, 1, 0),
+        (Bug::NoStartMarker, 1, 0),
+        (Bug::ListNotInState, 1, 0),
+        (Bug::LocalStartIsLogStart, 1, 0),
+        (Bug::ListEntryAppliedTwice, 1, 0),
+        (Bug::UploadsUnstable, 1, 0),
+        (Bug::AbortsByMarkerOnly, 1, 0),
+        (Bug::TimeSearchLocalOnly, 1, 0),
+        (Bug::MissingIsOutOfRange, 1, 0),
+        (Bug::RemoteCacheUnbounded, 1, 0),
+        (Bug::BlockUnchecked, 1, 0),
+        (Bug::DroppedUnseen, 1, 0),
+        (Bug::DeletesProposed, 3, 0),
+    ];
+    let find = |(bug, nodes, first): (Bug, usize, u64)| {
+        find_planted(Planted::Within(bug), first, |seed| {
+            let plan = if nodes == 1 { RunPlan::random(seed) } else { RunPlan::fixed_cluster(seed, nodes) };
+            let transacts = matches!(bug, Bug::UploadsUnstable | Bug::AbortsByMarkerOnly);
+            RunPlan { tiers: true, store_faults: true, transacts, operations: 400, ..plan }
+        });
+    };
+    std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.

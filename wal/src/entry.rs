@@ -26,6 +26,8 @@ pub enum EntryKind {
     /// Records that every replica of a compacted partition is compacted up to an offset, so tombstones below
     /// that offset may be removed. Payload: the offset, i64 little-endian.
     CompactedTo = 5,
+    /// Changes the list of a partition's objects in tiered storage. Payload: [`crate::tiered::TieredEntry`].
+    Tiered = 6,
 }
 
 impl EntryKind {
@@ -39,6 +41,7 @@ impl EntryKind {
             3 => Self::ConfChange,
             4 => Self::ConfChangeV2,
             5 => Self::CompactedTo,
+            6 => Self::Tiered,
             _ => return None,
         })
     }

@@ -27,6 +27,7 @@
 //! 7. [`partition`]: the files of a partition. [`placing`]: direct writes into these files.
 //! 8. [`identity`], [`lock`], [`reshard`]: the owner of the data directory, its lock, and changing the number
 //!    of shards.
+//! 9. [`tiered`]: the formats of tiered storage.
 //!
 //! # Invariants
 //! - A WAL write is atomic. Write n+1 is issued only after write n is durable. A durable block is never
@@ -56,6 +57,7 @@ pub mod shard_wal;
 pub mod tail;
 #[cfg(test)]
 pub(crate) mod test_batch;
+pub mod tiered;
 pub mod write_cache;
 
 pub use chronik_wal_format::{batch, compress, planted, records, types};

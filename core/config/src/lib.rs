@@ -24,5 +24,6 @@ pub mod server;
 mod size;
 pub mod tables;
 pub mod throttled;
+pub mod tiering;
 pub mod timing;
 pub mod topic;

@@ -10,6 +10,7 @@ use super::definition::{ConfigError, split_list};
 use super::layers::{BrokerLayers, ConfigMap, topic_value};
 use super::tables::topic_config;
 use super::throttled::ThrottledReplicas;
+use super::tiering::TieringConfig;
 
 /// Largest batch size that a topic may allow: the default maximum request size (core/docs/safety.md, rule
 /// 24).
@@ -91,6 +92,8 @@ pub struct TopicConfig {
     pub leader_throttled: ThrottledReplicas,
     /// Replicas that catch up at a limited rate.
     pub follower_throttled: ThrottledReplicas,
+    /// The topic's use of tiered storage.
+    pub tiering: TieringConfig,
 }
 
 impl TopicConfig {
@@ -188,6 +191,7 @@ impl TopicConfig {
             max_compaction_lag_ms: number("max.compaction.lag.ms"),
             leader_throttled: ThrottledReplicas::read(&text("leader.replication.throttled.replicas")),
             follower_throttled: ThrottledReplicas::read(&text("follower.replication.throttled.replicas")),
+            tiering: TieringConfig::resolve(overrides, layers),
         }
     }
 }

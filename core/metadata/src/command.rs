@@ -333,6 +333,9 @@ pub const WRITE_CACHING: &str = "write.caching";
 /// The level of [`WRITE_CACHING`] once the config has been set for a topic or a broker.
 pub const WRITE_CACHING_USED: i16 = 2;
 
+/// Cluster feature: the cluster has an object store, so topics may enable tiered storage.
+pub const TIERING: &str = "tiering";
+
 /// Kafka's transaction feature. At level 2 and above, partition leaders add partitions to a transaction on
 /// the client's behalf, and the client gets a new epoch for each transaction (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";

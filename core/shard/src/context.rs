@@ -28,6 +28,7 @@ use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
 use super::open::Damaged;
 use super::partition::{Partition, Waiter, Waiting};
+use super::remote::Remote;
 use super::replication::replaced_replicas;
 use super::space::DiskSpace;
 use super::stop::Stopping;
@@ -72,6 +73,7 @@ pub(crate) struct ShardContext {
     pub(super) changed: Changed,
     pub(super) memory: MemoryUse,
     pub(super) space: DiskSpace,
+    pub(super) remote: Remote,
     pub(super) jobs: BTreeMap<JobId, JobOwner>,
     pub(super) timers: BTreeSet<(u64, Timer)>,
     pub(super) next_number: u64,

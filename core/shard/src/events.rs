@@ -11,14 +11,17 @@ use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::state::Change;
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::disk::Disk;
-use chronik_wal::partition::{FileDone, FileJob, PoolLimits};
+use chronik_wal::partition::{FileDone, FileJob, FilesError, PoolLimits};
 use chronik_wal::shard_wal::{TurnWrite, WalJob};
+use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, WalWriteNumber};
 use chronik_wal::write_cache::{CacheFile, CacheJob};
 
 use super::clients::{Opened, ValidateJob};
 use super::coordinators::MetadataWait;
 use super::message::{Call, LeaderEvent, PeerMessage, PeerOut, Reply, Request};
+use super::remote::TieringLimits;
+use super::tiering::{BlockJob, ReadBlock};
 
 /// The time of an event, on two clocks. Timers use the monotonic clock. The wall clock is used only for
 /// timestamps and retention (rule 22).
@@ -46,6 +49,8 @@ pub enum Event {
     TurnRefused,
     /// A job has finished.
     JobDone(JobId, JobDone),
+    /// A request to the object store has ended.
+    StoreDone(JobId, Result<StoreResponse, StoreError>),
     /// A new metadata snapshot, and the changes that led to it.
     Metadata(Arc<Snapshot>, Arc<[Change]>),
     /// A coordinator of this node needs the newest metadata (shard 0 only).
@@ -111,6 +116,8 @@ pub enum Job {
     Open(ValidateJob),
     /// Measures the free space of a directory's file system.
     FreeSpace(PathBuf),
+    /// Reads a block for an upload to the object store.
+    Block(BlockJob),
 }
 
 impl Job {
@@ -123,6 +130,7 @@ impl Job {
             Self::Cache(job) => JobDone::Cache(job.run(disk)),
             Self::Open(job) => JobDone::Opened(job.run()),
             Self::FreeSpace(directory) => JobDone::FreeSpace(disk.free_space(&directory).ok()),
+            Self::Block(job) => JobDone::Block(job.run(disk)),
         }
     }
 }
@@ -140,6 +148,8 @@ pub enum JobDone {
     Opened(Vec<Opened>),
     /// Free bytes, if the file system reports them.
     FreeSpace(Option<u64>),
+    /// The block for an upload.
+    Block(Result<ReadBlock, FilesError>),
 }
 
 /// The actions that the runtime must execute for a shard. Drained after each step.
@@ -155,6 +165,8 @@ pub struct Outputs {
     pub turn: Option<TurnWrite>,
     /// Jobs for the helper threads.
     pub jobs: Vec<(JobId, Job)>,
+    /// Requests to the object store. They must not run on the helper threads, which produce depends on.
+    pub store: Vec<(JobId, StoreRequest)>,
     /// A new metadata snapshot for all shards, and what changed (shard 0 only).
     pub publish: Option<(Arc<Snapshot>, Arc<[Change]>)>,
     /// A fatal error. The process must exit immediately, without another write.
@@ -216,6 +228,8 @@ pub struct ShardLimits {
     /// Bytes of batches after which a partition writes a producer snapshot. A restart replays roughly this
     /// much.
     pub producer_replay_bytes: u64,
+    /// The limits of tiered storage, or `None` if the node has no object store.
+    pub tiering: Option<TieringLimits>,
 }
 
 impl Default for ShardLimits {
@@ -240,6 +254,7 @@ impl Default for ShardLimits {
             aborted_max: 4_000_000,
             producer_state_bytes_max: 1 << 20,
             producer_replay_bytes: 16 << 20,
+            tiering: None,
         }
     }
 }
@@ -268,6 +283,8 @@ pub(crate) enum JobOwner {
     Opening,
     /// A read-ahead for a consumer's next fetch, identified by its number.
     ReadAhead(u64),
+    /// A read of the next block of the object that is being built.
+    Upload,
     /// Deletion of dropped segment files.
     Deleted,
     /// One step of a partition's compaction.
@@ -309,6 +326,8 @@ pub(crate) enum Timer {
     InSync,
     /// A throttled replica may continue to catch up.
     Throttle,
+    /// A ListOffsets request has waited too long for the object store.
+    Offsets(u64),
     /// Run time-based cleanup: expired segments, expired producers, renamed files.
     Periodic,
 }

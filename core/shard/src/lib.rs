@@ -9,6 +9,7 @@
 //! | `clients/` | pending requests: produce, fetch, offsets |
 //! | `replication/` | Raft messages, membership, ISRs, leadership transfers |
 //! | `storage/` | partition files, retention, WAL recycling |
+//! | `tiering/` | uploads to the object store, and retention of tiered partitions |
 //! | `coordinators/` | consumer groups and transactions on the partitions that this shard leads |
 //! | `shares/` | records acquired by share group members on the partitions that this shard leads |
 //! | `creation.rs` | creating new partitions, a few at a time |
@@ -21,9 +22,9 @@
 //! 3. Only [`Shard`] calls components: in this file for each event, in `turn.rs` in the fixed order of a
 //!    shard step, in `topics.rs` when partitions are created or deleted, and in `caching.rs` and `stop.rs`.
 //!
-//! `partition/` holds the state of one replica, between Raft and the partition's files. `open/` recovers a
-//! shard at startup. `message.rs` defines the messages between shards, and `report.rs` the reports for the
-//! admin endpoint.
+//! `partition/` holds the state of one replica, between Raft and the partition's files. `remote/` reads from
+//! the object store. `open/` recovers a shard at startup. `message.rs` defines the messages between shards, and
+//! `report.rs` the reports for the admin endpoint.
 //!
 //! # Invariants
 //! A partition changes only on the shard that owns it. No batch is acknowledged before the WAL write that
@@ -42,12 +43,14 @@ pub mod message;
 pub mod metrics;
 pub mod open;
 pub mod partition;
+mod remote;
 pub mod replication;
 pub mod report;
 pub mod shares;
 mod space;
 mod stop;
 pub(crate) mod storage;
+mod tiering;
 mod to_controller;
 pub mod topics;
 pub(crate) mod turn;
@@ -72,6 +75,9 @@ pub use self::events::{Event, Job, JobDone, JobId, Now, Outputs, ShardLimits};
 pub(crate) use self::events::{JobOwner, Timer};
 use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
 pub use self::partition::Partition;
+use self::remote::StoreOwner;
+pub use self::remote::TieringLimits;
+use self::tiering::Tiering;
 use chronik_core_coordinator::GroupRequest;
 use chronik_core_coordinator::modern::Renewal;
 use chronik_core_coordinator::share::{Operation, ShareMessage};
@@ -88,6 +94,7 @@ pub struct Shard {
     clients: ClientRequests,
     replication: Replication,
     storage: Storage,
+    tiering: Tiering,
     coordinators: AllCoordinators,
     shares: ShareLeaders,
     watermarks: WatermarkQueries,
@@ -119,6 +126,13 @@ impl Shard {
             }
             Event::TurnRefused => self.context.wal.turn_refused(),
             Event::JobDone(id, done) => self.job_done(id, done),
+            Event::StoreDone(id, result) => match self.context.remote.requests.remove(&id) {
+                Some(StoreOwner::Load(load)) => self.context.loaded(load, result),
+                Some(StoreOwner::Task(group, task)) => {
+                    self.tiering.task_done(&mut self.context, group, task, result)
+                }
+                None => {}
+            },
             Event::Metadata(snapshot, changes) => self.adopt(snapshot, &changes),
             Event::AskMetadata(wait) => {
                 self.on_controller(|controller, context| controller.metadata_asked(context, wait))
@@ -388,6 +402,7 @@ impl Shard {
             (JobOwner::Share(number), JobDone::File(done)) => {
                 self.shares.job_done(&mut self.context, number, done)
             }
+            (JobOwner::Upload, JobDone::Block(read)) => self.tiering.block_read(&mut self.context, read),
             (JobOwner::Deleted, JobDone::File(done)) => files_deleted(&mut self.context, done),
             (JobOwner::Compaction(group), JobDone::File(done)) => {
                 self.storage.compaction_stepped(&mut self.context, group, done);
@@ -418,6 +433,13 @@ impl Shard {
     #[must_use]
     pub fn tail_bytes(&self) -> usize {
         self.context.driver.tail_bytes()
+    }
+
+    /// Returns the bytes and the number of the blocks and footers that are cached or being loaded.
+    /// [`TieringLimits::cache_bytes_max`] limits the bytes, unless there is only one.
+    #[must_use]
+    pub fn remote_cache_usage(&self) -> (u64, usize) {
+        self.context.remote.cache.usage()
     }
 
     /// Returns the Raft driver, for inspection by the simulator.

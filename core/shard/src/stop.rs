@@ -37,6 +37,7 @@ impl Shard {
     fn drain(&mut self) {
         self.context.stopping = Stopping::Draining;
         self.clients.answer_fetches(&mut self.context);
+        self.clients.searches_timed_out(&mut self.context, None);
         self.shares.stop(&mut self.context);
     }
 
@@ -100,6 +101,7 @@ impl Shard {
                 JobOwner::Wal
                     | JobOwner::Space
                     | JobOwner::Deleted
+                    | JobOwner::Upload
                     | JobOwner::RemovedFiles(_)
                     | JobOwner::Compaction(_)
             )

@@ -72,6 +72,7 @@ impl Shard {
         self.clients.settle_lagging(&mut self.context);
         self.fill_cache();
         self.wake_touched();
+        more |= self.run_tiering();
         if self.context.works_on_files() {
             // Run compaction before write-behind. Otherwise compaction would have to wait for the append that
             // write-behind starts on the same partition.
@@ -147,6 +148,7 @@ impl Shard {
                     self.clients.verification_timed_out(&mut self.context, group, producer_id);
                 }
                 Timer::Fetch(fetch) => self.clients.fetch_due(&mut self.context, fetch),
+                Timer::Offsets(request) => self.clients.searches_timed_out(&mut self.context, Some(request)),
                 Timer::Commit(call) => self.clients.commit_timed_out(&mut self.context, call),
                 Timer::Delete(request) => self.clients.finish_delete(&mut self.context, request, true),
                 Timer::Plan(plan) => {
@@ -239,6 +241,21 @@ impl Shard {
         let waits = self.coordinators.wait_again(&mut self.context);
         waits.into_iter().for_each(|wait| self.ask_for_metadata(wait));
         self.storage.check_retention(&mut self.context);
+        if self.context.limits.tiering.is_some() {
+            self.context.remote.cache.expire(now_ms);
+            self.tiering.tick(&self.context);
+        }
+    }
+
+    /// Does the background work of tiered storage. Returns true if that needs another step.
+    fn run_tiering(&mut self) -> bool {
+        if self.context.limits.tiering.is_none() {
+            return false;
+        }
+        for group in self.tiering.run(&mut self.context) {
+            self.storage.delete_closed_segments(&mut self.context, group);
+        }
+        self.context.driver.has_work() || !self.context.remote.cache.woken.is_empty()
     }
 
     /// Handles a Raft snapshot that replaced a replica's entire log.
@@ -441,7 +458,12 @@ impl Shard {
     }
 
     fn wake_touched(&mut self) {
-        let touched = std::mem::take(&mut self.context.changed.touched);
+        let mut touched = std::mem::take(&mut self.context.changed.touched);
+        if self.context.limits.tiering.is_some() {
+            touched.append(&mut self.context.remote.cache.woken);
+            touched.iter().for_each(|group| self.tiering.partition_touched(&self.context, *group));
+            self.clients.wake_searches(&mut self.context, &touched);
+        }
         if !touched.is_empty() {
             self.clients.wake_fetches(&mut self.context, &touched);
             for (call, request) in self.clients.take_committed(&mut self.context) {

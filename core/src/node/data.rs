@@ -133,6 +133,7 @@ pub fn open_shards(
     }
     let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
     builder.reset(&log.state);
+    builder.applied_to(log.applied);
     let snapshot = Arc::new(builder.current().clone());
     tidy(disk, setup, &snapshot)?;
     let random = SmallRng::seed_from_u64(seeds[0].seed);

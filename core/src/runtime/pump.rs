@@ -325,6 +325,7 @@ impl Pump {
             // durable. By then the WAL task has dequeued the previous write.
             assert!(self.turns.push(turn).is_ok(), "at most one WAL write is in flight");
         }
+        assert!(outputs.store.is_empty(), "a shard without an object store sends no requests to it");
         self.waiting_jobs.extend(outputs.jobs);
         self.submit_jobs();
     }

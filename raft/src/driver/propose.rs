@@ -40,7 +40,7 @@ impl Driver {
         let Proposal { kind, data } = proposal;
         match kind {
             EntryKind::Empty => assert!(data.is_empty(), "an empty entry has no payload"),
-            EntryKind::Batch => {}
+            EntryKind::Batch | EntryKind::Tiered => {}
             EntryKind::LogStart | EntryKind::CompactedTo => {
                 assert_eq!(data.len(), size_of::<i64>(), "the payload is one offset");
             }

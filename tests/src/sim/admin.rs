@@ -234,6 +234,9 @@ impl World {
             }
             _ => {}
         }
+        if !is_compacted {
+            configs.extend(self.tiering_configs().into_iter().map(|(name, value)| (name, value.to_owned())));
+        }
         if slot == "b" {
             // Throttle this topic so that its replicas catch up slowly.
             configs.push(("leader.replication.throttled.replicas", "*".to_owned()));
@@ -299,10 +302,22 @@ impl World {
             .with_name(StrBytes::from_static_str("segment.ms"))
             .with_config_operation(0)
             .with_value(Some(StrBytes::from_string(value.to_string())));
+        let mut configs = vec![config];
+        if self.plan.tiers && (name.starts_with("comes") || name.starts_with("b")) {
+            // Disabling tiered storage deletes records, so the model must allow any log start.
+            self.model.retention.entry(name.to_owned()).or_default().bytes = 0;
+            let enable = if self.rng.random() { "true" } else { "false" };
+            let set = |(name, value)| {
+                AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
+            };
+            configs.extend(
+                [("remote.storage.enable", enable), ("remote.log.delete.on.disable", "true")].map(set),
+            );
+        }
         let resource = AlterConfigsResource::default()
             .with_resource_type(2)
             .with_resource_name(text(name))
-            .with_configs(vec![config]);
+            .with_configs(configs);
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
         let ask = AdminRequest::Configure(name.to_owned(), id, value);
         self.ask_admin(name, ask, ControllerRequest::IncrementalAlterConfigs(request));
@@ -380,9 +395,9 @@ impl World {
                 self.clients.admin.busy.remove(name);
                 return Ok(());
             }
-            // INVALID_CONFIG: compaction cannot be enabled until the controller knows that every node
-            // supports it.
-            40 if self.plan.compacts => {
+            // INVALID_CONFIG: compaction and tiered storage cannot be used until the controller has enabled
+            // their features.
+            40 if self.plan.compacts || self.plan.tiers => {
                 self.count("not compacted yet");
                 self.clients.admin.busy.remove(name);
                 return Ok(());

@@ -271,6 +271,13 @@ impl World {
                 self.count("damaged");
                 Ok(())
             }
+            // An object may also be missing because a sweep is ahead of this replica's log start.
+            ErrorCode::KafkaStorageError
+                if self.plan.tiers && (self.plan.store_faults || self.plan.nodes > 1) =>
+            {
+                self.count("object not readable");
+                Ok(())
+            }
             ErrorCode::UnknownTopicOrPartition if deleting => {
                 let lanes = self.clients.producers.iter_mut();
                 for lane in lanes.filter_map(|producer| producer.lanes.get_mut(&place)) {
@@ -334,8 +341,9 @@ impl World {
             return seen.into_iter().try_for_each(|seen| self.model.record_at(place, seen));
         }
         let Some((first, last)) = seen.first().zip(seen.last()) else {
-            // If the fetch has a second partition, that partition may have used up the size limit.
-            let empty = offset < told.high_watermark && single;
+            // If the fetch has a second partition, that partition may have used up the size limit. Tiered
+            // records may still be loading.
+            let empty = offset < told.high_watermark && single && !self.plan.tiers;
             return if empty {
                 Err(format!(
                     "{place:?}: a fetch at offset {offset} returned no records, although the bounds are {told:?}"

@@ -392,6 +392,10 @@ impl World {
                 if answers[0].error == ErrorCode::NotLeaderOrFollower && self.plan.balances {
                     return Ok(());
                 }
+                // A request that failed just before the store's faults ended is remembered briefly.
+                if answers[0].error != ErrorCode::None && self.plan.tiers {
+                    return self.may_fail(place, answers[0].error);
+                }
                 self.clients.reading.tasks.pop_front();
                 self.check_time(place, timestamp, answers[0].offset.0)
             }

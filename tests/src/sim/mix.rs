@@ -102,6 +102,14 @@ impl RunPlan {
         Self { caching: Some(Caching::Lossy), power_cuts: true, operations: 400, ..plain }
     }
 
+    /// Returns a mixed plan with tiered storage. Most seeds use three nodes and a store with faults.
+    #[must_use]
+    pub fn with_tiering(seed: u64) -> Self {
+        let mixed = Self::mixed(seed, if seed % 5 < 2 { 1 } else { 3 });
+        // Disable ACLs, which would only make the run longer.
+        Self { tiers: true, store_faults: !seed.is_multiple_of(7), rights: false, ..mixed }
+    }
+
     /// Returns a three-node plan with features selected by the seed and `incident` as its only fault.
     #[must_use]
     pub fn with_incident(seed: u64, incident: Incident) -> Self {

@@ -33,7 +33,8 @@
 //! of features and faults (`mix`). Every replica's producer and transaction state is compared with the full
 //! history (`producers`), even for a topic that is truncated and re-created (`churn`). With `write.caching`,
 //! a batch can be acknowledged before it is committed. Each such *early acknowledgement* is tracked until the
-//! batch is committed, or until its loss is shown to be permitted (`caching`).
+//! batch is committed, or until its loss is shown to be permitted (`caching`). Some runs have an object store
+//! with faults of its own (`store`) and tiered topics (`tiered`).
 //!
 //! `tests/tests/simulation.rs` runs three kinds of tests: fresh seeds, a scripted workload that is crashed at
 //! every disk write, and planted bugs (deliberate defects that the checks must detect). A failure prints its
@@ -72,7 +73,9 @@ mod segments;
 mod setup;
 mod sharers;
 mod steady;
+mod store;
 mod streams;
+mod tiered;
 mod watch;
 mod world;
 

@@ -171,6 +171,9 @@ impl World {
             // All keys are distinct, so compaction removes only aborted records.
             configs.extend([("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);
         }
+        if !configs.iter().any(|(name, _)| *name == "cleanup.policy") {
+            configs.extend(self.tiering_configs());
+        }
         let config = |(name, value): (&str, &str)| {
             CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
         };

@@ -23,6 +23,7 @@ use chronik_core::shard::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
 use chronik_wal::disk::{OpenMode, SimDisk};
 use chronik_wal::identity::{Identity, shard_of};
 use chronik_wal::shard_wal::{TurnWrite, WalConfig, WalError, write_turn_blocking};
+use chronik_wal::tiered::StoreRequest;
 use chronik_wal::types::{NodeId, ShardId, WalWriteNumber};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
@@ -76,6 +77,8 @@ pub enum Told {
     Reply(u64, Reply),
     /// A message from this shard to another node.
     Peer(usize, PeerOut),
+    /// A request from this shard to the object store.
+    Store(usize, JobId, StoreRequest),
     /// A user's request needs authorization.
     Came(UserRequest),
     /// The process exits, with the given reason.
@@ -454,6 +457,7 @@ impl Node {
         for out in outputs.peer {
             told.push(Told::Peer(shard, out));
         }
+        told.extend(outputs.store.into_iter().map(|(id, request)| Told::Store(shard, id, request)));
         if let Some((snapshot, changes)) = outputs.publish {
             self.publish(shard, &snapshot, &changes, rng, told);
         }

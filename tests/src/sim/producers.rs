@@ -125,7 +125,7 @@ impl Expected {
         let matters = |(id, _): &(i64, KafkaOffset)| {
             self.next_markers
                 .get(id)
-                .is_none_or(|(offset, commits)| !commits && *offset >= partition.log_start)
+                .is_none_or(|(offset, commits)| !commits && *offset >= partition.local_start())
         };
         let open = |(id, producer): (&i64, &Producer)| Some((*id, producer.open.first()?.info.base_offset));
         let expected: Vec<_> = self.producers.iter().filter_map(open).filter(matters).collect();
@@ -135,9 +135,10 @@ impl Expected {
         if found != expected {
             return Err(format!("the open transactions are {found:?}, the history has {expected:?}"));
         }
-        let found = partition.producers.aborted(partition.log_start, partition.high_watermark);
+        // The footers of objects have the aborted transactions below the local start.
+        let found = partition.producers.aborted(partition.local_start(), partition.high_watermark);
         let mut expected = self.aborted.clone();
-        expected.retain(|aborted| aborted.last_offset >= partition.log_start);
+        expected.retain(|aborted| aborted.last_offset >= partition.local_start());
         expected.sort_unstable_by_key(|aborted| aborted.first_offset);
         // A compacted partition may differ from the history in two ways. Compaction removes aborted records,
         // and their transaction then need not be listed. It also removes markers, so a replay of the log may
@@ -183,7 +184,7 @@ impl Expected {
         let listed = partition.producers.aborted(KafkaOffset(0), partition.high_watermark);
         let batches = entries.iter().filter_map(written).map(|written| written.info);
         let mut readable =
-            batches.filter(|info| info.record_count > 0 && info.base_offset >= partition.log_start);
+            batches.filter(|info| info.record_count > 0 && info.base_offset >= partition.local_start());
         let is_wrong = |info: &BatchInfo| {
             let is_aborted = self.aborted.iter().any(|aborted| is_within(aborted, info));
             is_aborted != (info.is_transactional() && listed.iter().any(|aborted| is_within(aborted, info)))

@@ -99,11 +99,15 @@ fn value(number: u64, place: Place) -> Vec<u8> {
     bytes.extend_from_slice(&place.1.to_be_bytes());
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let filler = 8 + state.rotate_left(17) % if number.is_multiple_of(17) { 6_000 } else { 300 };
-    for _ in 0..filler {
+    let start = bytes.len();
+    bytes.extend_from_slice(&vec![0; filler as usize]);
+    // In a debug build, an iterator or `push` would make this loop a fifth of the whole simulation.
+    let mut rest = &mut bytes[start..];
+    while let [byte, later @ ..] = rest {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        bytes.push(state as u8);
+        (*byte, rest) = (state as u8, later);
     }
     bytes
 }

@@ -132,6 +132,10 @@ pub struct RunPlan {
     /// If set, all topics have `write.caching` enabled. WAL writes are slowed down, so that batches are
     /// acknowledged before they are synced.
     pub caching: Option<Caching>,
+    /// The cluster has an object store, and most topics that are not compacted use tiered storage.
+    pub tiers: bool,
+    /// The object store may be slow, unavailable or wrong.
+    pub store_faults: bool,
     /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
     /// Users need permissions, which are granted and revoked during the run.
@@ -183,6 +187,8 @@ impl RunPlan {
             reads_ahead: false,
             watches_space: false,
             caching: None,
+            tiers: false,
+            store_faults: false,
             incident: None,
             rights: false,
             groups: false,

@@ -22,7 +22,7 @@ use chronik_net::codec::modern::{
 };
 use chronik_net::codec::{ErrorCode, Uuid};
 use chronik_wal::records::BatchBuilder;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::{CreateTopicsRequest, DeleteGroupsRequest};
 use rand::Rng;
 
@@ -128,7 +128,13 @@ impl World {
                 ControllerRequest::IncrementalAlterConfigs(alteration(GROUP_RESOURCE, TOPIC, &configs))
             }
             Some(TOPIC) => {
+                let short_segments = self.plan.tiers.then_some(("segment.ms", "300"));
+                let configs =
+                    self.tiering_configs().into_iter().chain(short_segments).map(|(name, value)| {
+                        CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+                    });
                 let topic = CreatableTopic::default()
+                    .with_configs(configs.collect())
                     .with_name(text(TOPIC).into())
                     .with_num_partitions(PARTITIONS as i32)
                     .with_replication_factor(self.plan.replicas() as i16);

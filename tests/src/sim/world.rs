@@ -8,9 +8,11 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use chronik_core::shard::TieringLimits;
 use chronik_core::shard::message::Reply;
 use chronik_wal::disk::SimDisk;
 use chronik_wal::planted::plant;
+use chronik_wal::tiered::Directory;
 use chronik_wal::types::RaftGroupId;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
@@ -31,6 +33,8 @@ use super::rights::Rights;
 use super::setup::{Planted, RunPlan, sizes, sizes_for_direct_writes, small_limits};
 use super::sharers::ShareConsumers;
 use super::steady::Steady;
+use super::store::{Store, StoreCall};
+use super::tiered::{TieredHistory, small_tiering_limits};
 use super::watch::Watch;
 
 /// Maximum number of steps. A run that takes more fails.
@@ -130,6 +134,8 @@ pub enum WorldEvent {
     Heal(u64),
     /// A network event.
     Network(NetEvent),
+    /// A request reaches the object store.
+    Store(StoreCall),
 }
 
 /// The complete state of one simulation run.
@@ -150,6 +156,9 @@ pub struct World {
     pub(super) rights: Rights,
     pub(super) consumers: Consumers,
     pub(super) sharers: ShareConsumers,
+    pub(super) store: Store,
+    pub(super) tiered: BTreeMap<Directory, TieredHistory>,
+    pub(super) tiering_limits: Option<TieringLimits>,
     /// The healthy period of each node.
     pub(super) steady: Vec<Steady>,
     pub(super) pending: BTreeMap<u64, Pending>,
@@ -206,6 +215,7 @@ impl World {
         if plan.caching.is_some() {
             wal.cache_bytes = 4096 << rng.random_range(1..5);
         }
+        limits.tiering = plan.tiers.then(|| small_tiering_limits(&mut rng));
         let tail_bytes_max = limits.tail_bytes_max;
         let node = |number| {
             let disk = SimDisk::new(rng.next_u64());
@@ -224,6 +234,9 @@ impl World {
             rights: Rights::default(),
             consumers: Consumers::default(),
             sharers: ShareConsumers::default(),
+            store: Store::default(),
+            tiered: BTreeMap::new(),
+            tiering_limits: limits.tiering,
             steady: vec![Steady::default(); plan.nodes],
             queue: Queue::new(),
             nodes,
@@ -262,6 +275,7 @@ impl World {
             }
         }
         self.resolve_early_acks(true).map_err(|why| self.failure_message(&why))?;
+        self.check_tiering_is_complete().map_err(|why| self.failure_message(&why))?;
         self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
         let placed = self.nodes.iter().map(|node| node.placed).sum();
         if placed > 0 {
@@ -332,6 +346,7 @@ impl World {
                 self.network_step(event);
                 Ok(())
             }
+            Some(WorldEvent::Store(call)) => self.store_step(call),
             None => Ok(()),
         }
     }
@@ -348,6 +363,7 @@ impl World {
             self.watch.look(node, disk, &host.shard, self.queue.now_us())?;
             self.resolve_early_acks(false)?;
         }
+        turned.map_or(Ok(()), |shard| self.check_tiered(node, shard))?;
         for item in told {
             match item {
                 Told::Reply(id, reply) => {
@@ -358,6 +374,7 @@ impl World {
                     self.repeat_old_reports(node, &out);
                     self.send_peer(node, shard, out);
                 }
+                Told::Store(shard, id, request) => self.call_store(node, shard, id, request),
                 Told::Came(coming) => self.authorize_request(node, coming)?,
                 Told::Died(why) => return self.node_died(node, &why),
             }

@@ -115,6 +115,40 @@ pub enum Bug {
     PooledWhileRead,
     /// Batches that were read ahead are used although their segment has been replaced.
     AheadOfOldSegment,
+    /// An object's entry is proposed although its upload has failed.
+    ProposedBeforePut,
+    /// The local start moves beyond the tiered end.
+    LocalStartAhead,
+    /// An object is added to the list although it does not continue the list.
+    AnyObjectCounts,
+    /// An object is deleted as soon as its first record is below the log start.
+    ExpiredByFirstOffset,
+    /// Disabling tiered storage also makes the later objects of the same term garbage.
+    ClearTakesWholeTerm,
+    /// A leader that loses its leadership deletes the objects whose entries it has proposed.
+    DeletesProposed,
+    /// Objects are deleted without a start marker that records why they are missing.
+    NoStartMarker,
+    /// The object list is not stored with the Raft group's state.
+    ListNotInState,
+    /// After a restart or a Raft snapshot, the log start offset is the start of the local segments.
+    LocalStartIsLogStart,
+    /// Entries that the stored object list already includes are applied to it again.
+    ListEntryAppliedTwice,
+    /// Records of open transactions are uploaded.
+    UploadsUnstable,
+    /// An object's footer lists only the aborted transactions whose marker is in that object.
+    AbortsByMarkerOnly,
+    /// A lookup by timestamp ignores the records in the object store.
+    TimeSearchLocalOnly,
+    /// A fetch that cannot read an object gets OFFSET_OUT_OF_RANGE.
+    MissingIsOutOfRange,
+    /// Reads from the object store ignore the cache's memory limit.
+    RemoteCacheUnbounded,
+    /// A block from the object store is used although its checksum does not match.
+    BlockUnchecked,
+    /// A replica deletes segments without having seen their objects in the store.
+    DroppedUnseen,
 }
 
 #[cfg(debug_assertions)]

@@ -200,7 +200,7 @@ impl Plan<'_> {
     }
 
     /// Returns whether to roll the segment before this entry. Implements Kafka's `LogSegment.shouldRoll`,
-    /// plus one more case: a log start entry that deletes every batch of the segment starts a new segment.
+    /// plus one more case: an entry that deletes every batch of the segment starts a new segment.
     /// This happens identically on every replica, and allows the old segment to be removed.
     fn must_roll(&mut self, entry: &LogEntry) -> bool {
         let (policy, limits, wall_ms) = (self.policy, self.limits, self.wall_ms);
@@ -220,7 +220,7 @@ impl Plan<'_> {
         }
         if entry.kind != EntryKind::Batch {
             return shape.raft_bytes > RAFT_FILE_ROLL_BYTES
-                || log_start_of(entry).is_some_and(|start| start >= shape.next_offset);
+                || entry.deletes_below().is_some_and(|start| start >= shape.next_offset);
         }
         let header = peek(&entry.data).expect("a batch in the log has a good header");
         let waited_ms = match shape.first_timestamp {
@@ -353,9 +353,4 @@ pub(super) fn index_entry(shape: &SegmentSummary, index: RaftIndex, offset: Kafk
         others_before: shape.other_count,
         max_timestamp_before: shape.max_timestamp,
     }
-}
-
-/// Returns the new log start offset if this is a log start entry.
-fn log_start_of(entry: &LogEntry) -> Option<KafkaOffset> {
-    entry.payload_offset().filter(|_| entry.kind == EntryKind::LogStart)
 }

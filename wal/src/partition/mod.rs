@@ -245,6 +245,19 @@ impl PartitionLog {
         self.segments.iter().map(|segment| segment.shape.log_bytes).sum()
     }
 
+    /// Returns the size of the segment that contains `offset`, and the total size of the segments after it. A
+    /// segment that begins at `offset` counts as one of the latter.
+    #[must_use]
+    pub fn bytes_around(&self, offset: KafkaOffset) -> (u64, u64) {
+        let shapes = self.segments.iter().rev().map(|segment| &segment.shape);
+        shapes.take_while(|shape| shape.next_offset > offset).fold((0, 0), |(within, after), shape| {
+            match shape.head.base_offset < offset {
+                true => (shape.log_bytes, after),
+                false => (within, after + shape.log_bytes),
+            }
+        })
+    }
+
     /// Releases descriptors and mappings; the next read reopens them. Called after startup has scanned the
     /// files, so that a gigabyte of mapped data does not count as process memory.
     pub fn unmap(&self) {

@@ -281,6 +281,12 @@ impl PartitionLog {
         Some(self.segments.get(self.segment_number(offset))?.files.id)
     }
 
+    /// Returns the size of the segment that holds an offset.
+    #[must_use]
+    pub fn segment_bytes_at(&self, offset: KafkaOffset) -> u64 {
+        self.segments.get(self.segment_number(offset)).map_or(0, |segment| segment.shape.log_bytes)
+    }
+
     /// Returns the number of the first segment that ends above `offset`. For an offset in a gap, that is the
     /// segment after the gap.
     fn segment_number(&self, offset: KafkaOffset) -> usize {

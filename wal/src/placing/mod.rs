@@ -139,7 +139,7 @@ impl Ground {
     /// Advances past `entry`. Returns its location if it is a batch, or an error if the region ends at this
     /// entry.
     fn advance(&mut self, entry: &LogEntry) -> Result<Option<Place>, Ended> {
-        if entry.index != self.next_index || entry.kind == EntryKind::LogStart {
+        if entry.index != self.next_index || entry.deletes_below().is_some() {
             return Err(Ended);
         }
         self.next_index = entry.index.next();

@@ -7,7 +7,8 @@ use chronik_core_config::definition::{ConfigDefinition, ConfigError, Kind, split
 use chronik_core_config::group;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, topic_value};
 use chronik_core_config::tables::{broker_config, group_config, topic_config};
-use chronik_core_config::topic::{check_together, check_topic_config};
+use chronik_core_config::tiering;
+use chronik_core_config::topic::check_together;
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;
@@ -19,7 +20,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, unsupported_config_error};
-use crate::command::{Command, ConfigScope, GROUPS};
+use crate::command::{Command, ConfigScope, GROUPS, TIERING};
 use crate::groups::CONFIGURED_GROUPS_MAX;
 use crate::names::is_internal;
 use crate::state::MetadataState;
@@ -193,8 +194,10 @@ fn plan_resource(
         let removed = current.keys().filter(|name| !kept.contains(name.as_str()));
         changes.extend(removed.map(|name| (name.clone(), None)));
     }
+    // Internal topics are never tiered.
+    let has_store = state.feature_level(TIERING) > 0 && !is_internal(resource.name);
     for alteration in alterations {
-        let value = altered_value(alteration, &scope, current, layers)?;
+        let value = altered_value(alteration, &scope, current, layers, has_store)?;
         if let Some(message) =
             value.as_ref().and_then(|value| unsupported_config_error(state, alteration.name, value))
         {
@@ -218,7 +221,9 @@ fn plan_resource(
         };
     }
     if matches!(scope, ConfigScope::Topic(_)) {
-        check_together(&after).map_err(|error| config_error(&error))?;
+        check_together(&after)
+            .and_then(|()| tiering::check_change(current, &after, layers))
+            .map_err(|error| config_error(&error))?;
     }
     if matches!(scope, ConfigScope::Group(_)) {
         group::check_together(&after, layers).map_err(|error| config_error(&error))?;
@@ -293,6 +298,7 @@ fn altered_value(
     scope: &ConfigScope,
     current: &ConfigMap,
     layers: &BrokerLayers,
+    has_store: bool,
 ) -> Result<Option<String>, RowError> {
     let of_topic = matches!(scope, ConfigScope::Topic(_));
     let definition = match scope {
@@ -321,7 +327,7 @@ fn altered_value(
             .map_err(|error| config_error(&error));
     }
     let checked = match of_topic {
-        true => check_topic_config(definition.name, &value),
+        true => tiering::check_config(definition.name, &value, has_store),
         false => check_dynamic(definition.name, &value, for_all),
     };
     checked.map(Some).map_err(|error| match (&error, of_topic) {

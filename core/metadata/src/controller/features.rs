@@ -20,8 +20,8 @@ use kafka_protocol::protocol::StrBytes;
 use super::{AdminResponse, Controller, Plan, PlanContext, is_write_caching};
 use crate::command::{
     COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, LARGE_BATCHES,
-    SECURITY, SECURITY_USED, TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED,
-    WRITE_CACHING, WRITE_CACHING_USED,
+    SECURITY, SECURITY_USED, TIERING, TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS,
+    TRANSACTIONS_USED, WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::names::{SHARE_STATE, TRANSACTION_STATE};
 
@@ -73,6 +73,12 @@ impl Controller {
             commands.extend(self.allow_groups(1));
         }
         self.finish(commands, (), Vec::new())
+    }
+
+    /// Allows topics to enable tiered storage.
+    pub fn plan_tiering(&mut self) -> Plan<()> {
+        let allow = (self.speculative.feature_level(TIERING) == 0).then(|| set(TIERING, 1));
+        self.finish(allow.into_iter().collect(), (), Vec::new())
     }
 
     fn allow_groups(&self, level: i16) -> impl Iterator<Item = Command> {

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, Source, topic_chain, topic_value};
 use chronik_core_config::tables::topic_configs;
-use chronik_core_config::topic::{check_topic_config, check_topic_configs};
+use chronik_core_config::tiering;
+use chronik_core_config::topic::check_together;
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
@@ -190,7 +191,8 @@ fn plan_topic(
     if is_internal(name) {
         return plan_internal(topic, draft, context);
     }
-    let configs = requested_configs(topic, config_bytes_left)?;
+    let has_store = state.feature_level(crate::command::TIERING) > 0;
+    let configs = requested_configs(topic, has_store, &context.snapshot.layers, config_bytes_left)?;
     if let Some(message) =
         configs.iter().find_map(|(name, value)| unsupported_config_error(state, name, value))
     {
@@ -247,7 +249,12 @@ fn plan_internal(
     Ok(NewTopic { configs, partitions })
 }
 
-fn requested_configs(topic: &CreatableTopic, bytes_left: &mut usize) -> Result<ConfigMap, RowError> {
+fn requested_configs(
+    topic: &CreatableTopic,
+    has_store: bool,
+    layers: &BrokerLayers,
+    bytes_left: &mut usize,
+) -> Result<ConfigMap, RowError> {
     let refuse = |message: String| RowError::new(ResponseError::InvalidConfig, message);
     let mut configs = ConfigMap::new();
     for config in &topic.configs {
@@ -258,10 +265,13 @@ fn requested_configs(topic: &CreatableTopic, bytes_left: &mut usize) -> Result<C
             let message = "The total size of the config values in this request is too large.";
             RowError::new(ResponseError::PolicyViolation, message)
         })?;
-        let value = check_topic_config(&config.name, value).map_err(|error| refuse(error.to_string()))?;
+        let value = tiering::check_config(&config.name, value, has_store)
+            .map_err(|error| refuse(error.to_string()))?;
         configs.insert(config.name.to_string(), value);
     }
-    check_topic_configs(&configs).map_err(|error| refuse(error.to_string()))?;
+    check_together(&configs)
+        .and_then(|()| tiering::check_change(&ConfigMap::new(), &configs, layers))
+        .map_err(|error| refuse(error.to_string()))?;
     Ok(configs)
 }
 

@@ -140,6 +140,8 @@ pub struct Snapshot {
     pub shard_counts: Arc<BTreeMap<NodeId, u16>>,
     /// The cluster id, once it has been assigned.
     pub cluster_id: Option<Arc<str>>,
+    /// The index of the last entry of the metadata log that this snapshot includes.
+    pub index: RaftIndex,
     /// The active controller, if known.
     pub controller: Option<NodeId>,
     /// The registered brokers.

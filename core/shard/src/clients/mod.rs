@@ -20,11 +20,12 @@ mod opening;
 mod produce;
 mod producers;
 mod quorum_check;
+mod remote_offsets;
 mod waiting_batches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
 pub use self::fetch::trim;
 pub(crate) use self::markers::MarkerAsker;
@@ -68,6 +69,10 @@ pub(super) struct ClientRequests {
     fetch_bytes: u64,
     reads_ahead: ReadsAhead,
     offset_requests: BTreeMap<u64, PendingOffsets>,
+    /// The offset that each lookup in the object store has reached, by partition, request and item.
+    remote_searches: BTreeMap<(RaftGroupId, u64, usize), KafkaOffset>,
+    /// The deadlines of the requests that have waited for the object store.
+    search_deadlines: BTreeMap<u64, u64>,
     deletes: BTreeMap<u64, PendingDelete>,
     /// Requests that wait for quorum contact.
     contacts: Contacts,

@@ -10,6 +10,7 @@ use chronik_wal::records::find_timestamp;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId};
 
 use super::produce::LOCAL_MS;
+use super::remote_offsets::RemoteSearch;
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{
@@ -80,7 +81,7 @@ enum Lookup {
 }
 
 impl OffsetAnswer {
-    fn refused(error: ErrorCode) -> Self {
+    pub(super) fn refused(error: ErrorCode) -> Self {
         Self { error, offset: KafkaOffset(-1), timestamp: -1, epoch: LeaderEpoch::UNKNOWN }
     }
 
@@ -102,7 +103,7 @@ impl ClientRequests {
             searching: 0,
         };
         for (place, query) in queries.iter().enumerate() {
-            let (answer, searching) = self.look_up_or_search(context, number, place, query);
+            let (answer, searching) = self.look_up_or_search(context, number, place, query, KafkaOffset(0));
             pending.answers.push(answer);
             pending.searching += usize::from(searching);
         }
@@ -112,14 +113,26 @@ impl ClientRequests {
         self.offset_requests.insert(number, pending);
     }
 
-    /// Returns the result and `false`, or starts a file search and returns its fallback result and `true`.
+    /// Returns the result and `false`, or starts a search and returns its fallback result and `true`. The
+    /// partition's objects below offset `from` are known to have no match.
     fn look_up_or_search(
         &mut self,
         context: &mut ShardContext,
         request: u64,
         item: usize,
         query: &OffsetQuery,
+        from: KafkaOffset,
     ) -> (OffsetAnswer, bool) {
+        let has_objects = context.led(query.group).is_ok_and(|(partition, term)| {
+            partition.log_start < partition.local_start() && check_epoch(query.current_epoch, term).is_ok()
+        });
+        if has_objects && query.timestamp >= 0 {
+            match self.search_remote(context, request, item, query, from) {
+                RemoteSearch::Known(answer) => return (answer, false),
+                RemoteSearch::Waits => return (OffsetAnswer::nothing(), true),
+                RemoteSearch::NoMatch => {}
+            }
+        }
         let (timestamp, otherwise) = match self.look_up(context, query) {
             Lookup::Known(answer) => return (answer, false),
             Lookup::InFiles(timestamp, otherwise) => (timestamp, otherwise),
@@ -141,15 +154,21 @@ impl ClientRequests {
         }
         let end = end_of(partition, query.isolation);
         let at = |offset: KafkaOffset| {
-            let epoch = partition.epochs.epoch_at(offset).unwrap_or_else(|| term.leader_epoch());
+            let otherwise =
+                if offset < partition.local_start() { LeaderEpoch::UNKNOWN } else { term.leader_epoch() };
+            let epoch = partition.epochs.epoch_at(offset).unwrap_or(otherwise);
             Lookup::Known(OffsetAnswer { error: ErrorCode::None, offset, timestamp: -1, epoch })
         };
         match query.timestamp {
             special::LATEST => at(end),
-            special::EARLIEST | special::EARLIEST_LOCAL => at(partition.log_start),
-            // There is no tiered storage.
+            special::EARLIEST => at(partition.log_start),
+            special::EARLIEST_LOCAL => at(partition.local_start()),
             special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
-                Lookup::Known(OffsetAnswer::nothing())
+                match partition.objects().filter(|list| list.is_in_use()) {
+                    Some(list) if query.timestamp == special::LATEST_TIERED => at(list.end().plus(-1)),
+                    Some(list) => at(list.end()),
+                    None => Lookup::Known(OffsetAnswer::nothing()),
+                }
             }
             special::MAX_TIMESTAMP => self.look_up_max_timestamp(context, query.group, partition, end),
             timestamp if timestamp >= 0 => self.look_up_time(context, query.group, partition, timestamp, end),
@@ -218,10 +237,7 @@ impl ClientRequests {
             // Keep the fallback that was found in memory when the search began.
             Ok(None) => None,
             // The segment was deleted meanwhile. Restart the search from the new log start.
-            Err(FilesError::Gone { .. }) => match self.look_up_or_search(context, request, item, &query) {
-                (_, true) => return,
-                (answer, false) => Some(answer),
-            },
+            Err(FilesError::Gone { .. }) => return self.search_again(context, request, item, KafkaOffset(0)),
             Err(error) => {
                 if !error.lacks_descriptor() {
                     tracing::error!(%error, "searching a segment by time failed");
@@ -229,6 +245,35 @@ impl ClientRequests {
                 Some(OffsetAnswer::refused(ErrorCode::KafkaStorageError))
             }
         };
+        self.search_done(context, request, item, answer);
+    }
+
+    /// Repeats a search that was interrupted. `from` is as in [`Self::look_up_or_search`].
+    pub(super) fn search_again(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        item: usize,
+        from: KafkaOffset,
+    ) {
+        let Some(query) = self.offset_requests.get(&request).map(|pending| pending.queries[item]) else {
+            return;
+        };
+        let (answer, is_searching) = self.look_up_or_search(context, request, item, &query, from);
+        match self.offset_requests.get_mut(&request) {
+            Some(pending) if is_searching => pending.answers[item] = answer,
+            _ => self.search_done(context, request, item, Some(answer)),
+        }
+    }
+
+    /// Ends a search, with its fallback result if `answer` is `None`. Replies if it was the request's last search.
+    pub(super) fn search_done(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        item: usize,
+        answer: Option<OffsetAnswer>,
+    ) {
         let Some(pending) = self.offset_requests.get_mut(&request) else { return };
         pending.searching -= 1;
         if let (Some(place), Some(answer)) = (pending.answers.get_mut(item), answer) {
@@ -237,6 +282,9 @@ impl ClientRequests {
         if pending.searching == 0
             && let Some(pending) = self.offset_requests.remove(&request)
         {
+            if let Some(deadline_ms) = self.search_deadlines.remove(&request) {
+                context.timers.remove(&(deadline_ms, Timer::Offsets(request)));
+            }
             context.reply(pending.call, Reply::Offsets(pending.answers));
         }
     }
@@ -333,7 +381,7 @@ impl ClientRequests {
 }
 
 /// Returns the end offset of the records visible at an isolation level.
-fn end_of(partition: &Partition, isolation: Isolation) -> KafkaOffset {
+pub(super) fn end_of(partition: &Partition, isolation: Isolation) -> KafkaOffset {
     match isolation {
         Isolation::ReadUncommitted => partition.high_watermark,
         Isolation::ReadCommitted => partition.last_stable_offset(),
@@ -344,7 +392,7 @@ fn find_in(batch: &[u8], timestamp: i64, from: KafkaOffset) -> Option<(KafkaOffs
     find_timestamp(batch, timestamp, from).ok().flatten()
 }
 
-fn found(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetAnswer {
+pub(super) fn found(record: Option<(KafkaOffset, i64)>, partition: &Partition) -> OffsetAnswer {
     match record {
         Some((offset, timestamp)) => OffsetAnswer {
             error: ErrorCode::None,

@@ -85,6 +85,9 @@ impl ControllerHost {
         if are_all_up && plan.commands.is_empty() && oldest >= GROUPS_FROM {
             plan = controller.plan_features(oldest, is_compacting(&policy));
         }
+        if plan.commands.is_empty() && context.limits.tiering.is_some() {
+            plan = controller.plan_tiering();
+        }
         if !plan.commands.is_empty() {
             self.submit_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
         }

@@ -153,6 +153,7 @@ impl ControllerHost {
     /// Publishes metadata, sends the replies that are ready, and keeps the metadata log short. Called once
     /// per step.
     pub(crate) fn run(&mut self, context: &mut ShardContext, is_image_under_way: bool) {
+        self.builder.applied_to(self.applied);
         if let Some(snapshot) = self.builder.publish() {
             let changes = std::mem::take(&mut self.changes).into();
             let turn = self.commit_turn;

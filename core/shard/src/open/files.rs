@@ -148,7 +148,8 @@ fn changes_state(entry: &LogEntry, state: &GroupState) -> bool {
     match entry.kind {
         EntryKind::LogStart => entry.payload_offset() > Some(state.log_start.offset),
         EntryKind::ConfChange | EntryKind::ConfChangeV2 => entry.index > state.configuration_index,
-        EntryKind::Batch | EntryKind::Empty | EntryKind::CompactedTo => false,
+        // Startup applies the last two kinds again from the files.
+        EntryKind::Batch | EntryKind::Empty | EntryKind::CompactedTo | EntryKind::Tiered => false,
     }
 }
 

@@ -215,6 +215,7 @@ impl Shard {
             changed: Changed::default(),
             memory: MemoryUse::default(),
             space: Default::default(),
+            remote: Default::default(),
             stopping: Stopping::No,
             out: super::Outputs::default(),
         };
@@ -223,6 +224,7 @@ impl Shard {
             clients: ClientRequests::default(),
             replication: Replication::new(seed.budgets.clone(), newest_group),
             storage: Storage::default(),
+            tiering: Default::default(),
             coordinators: AllCoordinators::default(),
             shares: Default::default(),
             watermarks: Default::default(),
@@ -355,7 +357,18 @@ impl Shard {
                     &self.context.config,
                 );
                 made.members = partition.replicas.to_vec();
-                let (data, limits) = (&opened.state.snapshot_data, producer_limits(&self.context.config));
+                let data = match made
+                    .restore_tiered(&opened.state.snapshot_data, opened.state.log_start.base_offset)
+                {
+                    Ok(producers) => producers,
+                    Err(error) => {
+                        let reason = format!("the list of its objects in tiered storage: {error}");
+                        self.mark_damaged(&topic.name, number, group, damaged(reason));
+                        continue;
+                    }
+                };
+                made.replay_tiered();
+                let (data, limits) = (&data, producer_limits(&self.context.config));
                 let mut recovered =
                     made.recover_producers(disk, opened.snapshot, data, log_end, limits, seed.wall_ms);
                 if recovered.is_ok() && files::is_sole_voter(&opened.state) {

@@ -62,6 +62,7 @@ impl Partition {
             }
             EntryKind::LogStart => {
                 self.trimming = false;
+                self.apply_to_list(entry);
                 let moved = entry.payload_offset().filter(|offset| self.move_log_start(*offset));
                 moved.map_or(Applied::Nothing, Applied::LogStart)
             }
@@ -70,6 +71,10 @@ impl Partition {
                 self.compacted_everywhere = self.compacted_everywhere.max(offset);
                 self.settle_compacted();
                 Applied::Nothing
+            }
+            EntryKind::Tiered => {
+                let moved = self.apply_to_list(entry).filter(|offset| self.move_log_start(*offset));
+                moved.map_or(Applied::Nothing, Applied::LogStart)
             }
             EntryKind::Empty | EntryKind::ConfChange | EntryKind::ConfChangeV2 => Applied::Nothing,
         }

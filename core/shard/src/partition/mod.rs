@@ -6,7 +6,7 @@
 //! Write-behind copies applied entries from Raft's tail to the partition's files.
 //!
 //! Reading order: `append.rs` (validation of produced batches), `apply.rs` (effects of a commit), `read.rs`
-//! (fetch).
+//! (fetch), `tiered.rs` (the list of objects in tiered storage).
 //!
 //! Invariants: the high watermark is the end of the applied log and never moves back. The log start moves
 //! only through a committed entry. A batch is acknowledged only when its exact entry (index, term) is
@@ -19,6 +19,7 @@ pub mod in_sync;
 mod producers;
 pub mod read;
 pub mod sequence_gaps;
+pub mod tiered;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -41,6 +42,7 @@ use chronik_core_metadata::command::Replica;
 use chronik_core_metadata::names::is_internal;
 
 use self::sequence_gaps::Gaps;
+use self::tiered::Tiered;
 
 /// A partition's topic name, topic id and index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +137,10 @@ pub struct Partition {
     pub high_watermark: KafkaOffset,
     /// The log start offset visible to clients.
     pub log_start: KafkaOffset,
+    /// The state of tiered storage. `None` until the partition has had an entry of tiered storage.
+    pub tiered: Option<Box<Tiered>>,
+    /// The first offset of a tiered partition's Raft log; see [`Partition::local_start`].
+    raft_start: KafkaOffset,
     /// The newest log start that was put into the WAL, and the WAL write that makes it durable.
     pub(crate) logged_start: (KafkaOffset, WalWriteNumber),
     /// The last entry applied.
@@ -202,6 +208,8 @@ impl Partition {
             config,
             high_watermark: KafkaOffset(0),
             log_start: KafkaOffset(0),
+            tiered: None,
+            raft_start: KafkaOffset(0),
             logged_start: (KafkaOffset(0), WalWriteNumber(0)),
             applied: RaftIndex(0),
             producers: ProducerTable::new(limits),
@@ -270,6 +278,9 @@ impl Partition {
     }
 
     /// Resets the partition to a Raft snapshot: the log is empty and begins at `start`.
+    ///
+    /// # Panics
+    /// If `data` has an invalid list of objects. Continuing without the list would lose the tiered records.
     pub fn install(&mut self, start: LogStart, data: &Bytes, limits: ProducerLimits, wall_ms: i64) {
         self.applied = start.index;
         self.high_watermark = start.base_offset;
@@ -277,8 +288,11 @@ impl Partition {
         self.epochs = EpochTable::new();
         self.epochs.append(start.term.leader_epoch(), start.base_offset);
         // The metadata Raft group's snapshot data is a metadata image, not producer state.
-        let data = if self.group == RaftGroupId::METADATA { &[][..] } else { data };
-        self.producers = self.start_state(data, start.base_offset, limits, wall_ms);
+        let data = if self.group == RaftGroupId::METADATA { &Bytes::new() } else { data };
+        (self.tiered, self.raft_start) = (None, KafkaOffset(0));
+        let data =
+            self.restore_tiered(data, start.base_offset).expect("the leader's list of objects is valid");
+        self.producers = self.start_state(&data, start.base_offset, limits, wall_ms);
         self.unwritten_bytes = 0;
         self.unwritten_since_ms = None;
         self.trimming = false;

@@ -140,7 +140,7 @@ impl Partition {
     /// would receive the records of those transactions.
     pub(crate) fn may_snapshot_producers(&self, durable: WalWriteNumber) -> bool {
         let (offset, turn) = self.logged_start;
-        offset >= self.log_start && turn <= durable
+        offset >= self.local_start() && turn <= durable
     }
 
     /// The whole producer state as of the high watermark, encoded like a log start state.

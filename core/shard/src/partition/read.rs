@@ -35,6 +35,8 @@ pub enum Source {
         /// The first offset that may not be read.
         below: KafkaOffset,
     },
+    /// The records are in the object store only: read up to the offset, then complete the outcome.
+    Remote(FetchOutcome, KafkaOffset),
 }
 
 /// The parameters for reading one fetch item.
@@ -90,6 +92,9 @@ impl Partition {
         };
         if item.offset >= below || (max_bytes == 0 && !at_least_one) {
             return Source::Done(outcome);
+        }
+        if item.offset < self.local_start() {
+            return Source::Remote(outcome, below);
         }
         if isolation == Isolation::ReadCommitted {
             outcome.aborted = self.producers.aborted(item.offset, below);

@@ -2,7 +2,7 @@
 //! acquire.
 //!
 //! Batches are sent whole and without copying, from the tail or from a chunk ("piece") of the files that a
-//! helper thread has read. Only their headers are inspected.
+//! helper thread has read, or from the cache of the object store. Only their headers are inspected.
 
 use bytes::Bytes;
 use chronik_core_coordinator::modern::StartAt;
@@ -10,11 +10,13 @@ use chronik_core_coordinator::share::window::{Acquisition, Window};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::{BatchInfo, batches};
 use chronik_wal::partition::{FileDone, FilesError};
+use chronik_wal::producer_state::AbortedTransaction;
 use chronik_wal::tail::TailRead;
 use chronik_wal::types::KafkaOffset;
 
 use super::state::SharedPartition;
 use crate::context::ShardContext;
+use crate::remote::Unavailable;
 use crate::{Job, JobOwner};
 
 /// Bytes read from files at a time: enough for several fetches.
@@ -52,8 +54,23 @@ impl SharedPartition {
     /// persisted before any response is sent, so that the next leader does not resolve "latest" to a
     /// different offset.
     pub fn find_start(&mut self, context: &mut ShardContext) {
+        let settings = self.settings(context);
+        if let StartAt::Age(age_ms) = settings.start_at {
+            let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
+            match context.find_time_remote(self.partition, since_ms, &mut self.searched_to) {
+                Ok(None) => {}
+                Ok(Some((offset, _))) => {
+                    self.window = Some(Window::new(settings, offset.0, &[]));
+                    return;
+                }
+                Err(why) => {
+                    self.is_unreadable = why == Unavailable::Failed;
+                    return;
+                }
+            }
+        }
         let Some(partition) = context.partitions.get(&self.partition) else { return };
-        let (settings, end) = (self.settings(context), partition.high_watermark);
+        let end = partition.high_watermark;
         let start = match settings.start_at {
             StartAt::Latest => end,
             StartAt::Earliest => partition.log_start,
@@ -109,13 +126,13 @@ impl SharedPartition {
         while taking.left > 0
             && let Some((next, below)) =
                 self.next_offset(context).filter(|(next, _)| last.replace(*next) != Some(*next))
-            && let Some((pieces, reached)) = self.at_hand(context, next, below, may_read)
+            && let Some((pieces, reached, remote_aborted)) = self.at_hand(context, next, below, may_read)
             && let (Some(window), Some(partition)) =
                 (&mut self.window, context.partitions.get(&self.partition))
         {
             let reached = reached.min(below);
             let aborted = if window.settings.reads_committed {
-                partition.producers.aborted(next, reached)
+                remote_aborted.unwrap_or_else(|| partition.producers.aborted(next, reached))
             } else {
                 Vec::new()
             };
@@ -149,19 +166,30 @@ impl SharedPartition {
     }
 
     /// Returns the batches in memory from offset `from`, and the offset up to which they cover the log.
+    /// For batches from the object store, also returns their aborted transactions.
     fn at_hand(
         &mut self,
         context: &mut ShardContext,
         from: KafkaOffset,
         below: KafkaOffset,
         may_read: bool,
-    ) -> Option<(Vec<Bytes>, KafkaOffset)> {
+    ) -> Option<(Vec<Bytes>, KafkaOffset, Option<Vec<AbortedTransaction>>)> {
+        if context
+            .partitions
+            .get(&self.partition)
+            .is_some_and(|p| (p.log_start..p.local_start()).contains(&from))
+        {
+            self.piece = None;
+            let read = context.read_remote(self.partition, from, below, PIECE_BYTES, true);
+            self.is_unreadable = matches!(read, Err(Unavailable::Failed));
+            return read.ok().map(|read| (vec![read.data], read.next, Some(read.aborted)));
+        }
         if let Some(piece) = self.piece.as_ref().filter(|piece| (piece.from..piece.below).contains(&from.0)) {
-            return Some((vec![piece.data.clone()], KafkaOffset(piece.below)));
+            return Some((vec![piece.data.clone()], KafkaOffset(piece.below), None));
         }
         self.piece = None;
         match context.driver.tail(self.partition)?.read(from, below, STEP_BYTES, true) {
-            TailRead::Batches(found, reached) => return Some((found, reached)),
+            TailRead::Batches(found, reached) => return Some((found, reached, None)),
             TailRead::BelowTail if may_read && self.reading.is_none() => {}
             TailRead::BelowTail | TailRead::Empty => return None,
         }

@@ -244,6 +244,9 @@ impl ShareLeaders {
             if version(shared) != before {
                 self.busy.insert(row.window);
             }
+            if std::mem::take(&mut shared.is_unreadable) && taking.acquired.is_empty() {
+                row.outcome.fault = ErrorCode::KafkaStorageError.into();
+            }
             if !taking.acquired.is_empty() {
                 (row.outcome.acquired, row.rests_on) = (taking.acquired, version(shared).unwrap_or(0));
             }

@@ -11,7 +11,7 @@ use chronik_core_coordinator::modern::ShareSettings;
 use chronik_core_coordinator::share::window::Window;
 use chronik_core_coordinator::share::{Operation, ShareKey, ShareMessage, ShareState};
 use chronik_net_codec::ErrorCode;
-use chronik_wal::types::{RaftGroupId, Term};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::reading::{Piece, Reading};
 use crate::Timer;
@@ -45,6 +45,10 @@ pub(super) struct SharedPartition {
     pub piece: Option<Piece>,
     /// The file job that a helper thread is running for this window.
     pub reading: Option<Reading>,
+    /// The offset that the search for the start offset has reached in the object store.
+    pub searched_to: KafkaOffset,
+    /// Whether the last read from the object store has failed, and no request has got that error yet.
+    pub is_unreadable: bool,
 }
 
 struct Question {
@@ -78,6 +82,8 @@ impl SharedPartition {
             timer_ms: 0,
             piece: None,
             reading: None,
+            searched_to: KafkaOffset(0),
+            is_unreadable: false,
         })
     }
 

@@ -27,11 +27,20 @@ impl Storage {
         group: RaftGroupId,
         offset: KafkaOffset,
     ) {
-        let Some(partition) = context.partitions.get(&group) else { return };
         let begins = context.driver.log_start(group).unwrap_or_default();
+        let offset = offset.max(begins.offset);
         let start = self.new_file_start(context, group).unwrap_or(LogStart { offset, ..begins });
+        self.move_raft_start(context, group, start);
+    }
+
+    /// Makes the Raft log begin at `start`, and stores the state that the deleted entries implied.
+    fn move_raft_start(&self, context: &mut ShardContext, group: RaftGroupId, start: LogStart) {
+        let Some(partition) = context.partitions.get_mut(&group) else { return };
+        partition.raft_start_moved(start.base_offset);
+        let partition = &context.partitions[&group];
         let producers = self.start_state(context, partition, start.base_offset);
-        context.driver.compact_to(group, start, producers);
+        let data = partition.with_tiered_state(producers, start.base_offset);
+        context.driver.compact_to(group, start, data);
     }
 
     /// Replaces the metadata log before the entry at index `at` with an image. `offset` is the offset of that
@@ -83,16 +92,13 @@ impl Storage {
     }
 
     /// Deletes segments that are below the log start, but were still active when the log start moved and have
-    /// been closed since. This writes a new Raft log start to the WAL. The files are deleted once that is
-    /// durable.
-    pub(super) fn delete_closed_segments(&self, context: &mut ShardContext, group: RaftGroupId) {
+    /// been closed since. Also deletes the segments that objects in tiered storage replace. This writes a new
+    /// Raft log start to the WAL. The files are deleted once that is durable.
+    pub(crate) fn delete_closed_segments(&self, context: &mut ShardContext, group: RaftGroupId) {
         if let Some(start) = self.new_file_start(context, group)
-            && let (Some(begins), Some(partition)) =
-                (context.driver.log_start(group), context.partitions.get(&group))
-            && start.index > begins.index
+            && context.driver.log_start(group).is_some_and(|begins| start.index > begins.index)
         {
-            let producers = self.start_state(context, partition, start.base_offset);
-            context.driver.compact_to(group, start, producers);
+            self.move_raft_start(context, group, start);
         }
     }
 
@@ -106,14 +112,16 @@ impl Storage {
         }
     }
 
-    /// Returns where the files would begin if all whole segments below the log start were deleted. Returns
-    /// `None` while the log is about to be reset.
+    /// Returns where the files would begin if all whole segments that are no longer needed were deleted.
+    /// Returns `None` while the log is about to be reset.
     fn new_file_start(&self, context: &ShardContext, group: RaftGroupId) -> Option<LogStart> {
         if group == RaftGroupId::METADATA || self.deletions.is_held(group) {
             return None;
         }
         let partition = context.partitions.get(&group)?;
-        partition.files.drop_point(partition.log_start)
+        let start = partition.files.drop_point(partition.deletable_below())?;
+        // Raft's log start offset cannot be below the first entry, even if Kafka's is.
+        Some(LogStart { offset: partition.local_start().max(start.base_offset), ..start })
     }
 
     /// Starts the Raft group's ready deletion, unless another job is using its files.

@@ -14,8 +14,10 @@
 use bytes::Bytes;
 use chronik_net_codec::peer_protocol::{BODY_BYTES_MAX, PIECE_BODY_BYTES_MAX, PIECES_FROM};
 use chronik_raft::eraftpb::Message;
+use chronik_wal::entry::GroupState;
 use chronik_wal::partition::ProducerSnapshot;
 use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::tiered::Checkpoint;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::Storage;
@@ -45,8 +47,9 @@ impl Storage {
     }
 
     fn is_start_state_large(&self, context: &ShardContext, group: RaftGroupId) -> bool {
-        let bytes = context.driver.state(group).map_or(0, |state| state.snapshot_data.len());
-        group != RaftGroupId::METADATA && bytes > context.limits.producer_state_bytes_max
+        let bytes = |state: &GroupState| stored_producers(state).len();
+        group != RaftGroupId::METADATA
+            && context.driver.state(group).map_or(0, bytes) > context.limits.producer_state_bytes_max
     }
 
     /// Takes the next step towards moving a large producer state from the WAL to a snapshot file.
@@ -62,7 +65,7 @@ impl Storage {
         if partition.files.has_kept_snapshot(start) {
             // If very many transactions are open at the log start, the WAL's copy would not shrink, so do not
             // rewrite it.
-            if self.start_state(context, partition, start).len() < state.snapshot_data.len() {
+            if self.start_state(context, partition, start).len() < stored_producers(state).len() {
                 self.log_start_moved(context, group, partition.log_start);
             }
         } else if partition.files.may_keep_snapshot(partition.high_watermark) {
@@ -106,6 +109,11 @@ impl Storage {
     }
 }
 
+/// Returns the log start state within a partition's Raft state.
+fn stored_producers(state: &GroupState) -> &[u8] {
+    Checkpoint::split(&state.snapshot_data).map_or(&[], |(_, producers)| producers)
+}
+
 /// Puts the complete log start state into a Raft snapshot that is about to be sent to `node`.
 pub(crate) fn complete_snapshot(
     context: &ShardContext,
@@ -119,7 +127,8 @@ pub(crate) fn complete_snapshot(
     let frame_bytes =
         if context.is_older_than(node, PIECES_FROM) { PIECE_BODY_BYTES_MAX } else { BODY_BYTES_MAX };
     chronik_raft::replace_snapshot_data(message, |start| {
-        start_state_within(context, partition, start.base_offset, frame_bytes)
+        let producers = start_state_within(context, partition, start.base_offset, frame_bytes);
+        partition.with_tiered_state(producers, start.base_offset)
     });
 }
 

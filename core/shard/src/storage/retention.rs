@@ -13,6 +13,14 @@ use crate::{Job, JobOwner};
 /// Retention is checked at least this often while the disk is low on space.
 const LOW_SPACE_CHECK_MS: u64 = 5_000;
 
+impl ShardContext {
+    /// Returns the time between two retention checks.
+    pub(crate) fn retention_interval_ms(&self) -> u64 {
+        let every_ms = u64::try_from(self.config.log_retention_check_interval_ms).unwrap_or(u64::MAX);
+        if self.is_any_disk_low() { every_ms.min(LOW_SPACE_CHECK_MS) } else { every_ms }
+    }
+}
+
 impl Storage {
     /// Unlinks the renamed files whose deletion delay has passed, and checks retention when it is due.
     pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
@@ -34,9 +42,7 @@ impl Storage {
         self.release_idle_regions(context);
         trim_pool(context);
         self.look_for_compaction(context);
-        let every_ms = u64::try_from(context.config.log_retention_check_interval_ms).unwrap_or(u64::MAX);
-        let every_ms = if context.is_any_disk_low() { every_ms.min(LOW_SPACE_CHECK_MS) } else { every_ms };
-        if now_ms < self.retention_at_ms.saturating_add(every_ms) {
+        if now_ms < self.retention_at_ms.saturating_add(context.retention_interval_ms()) {
             return;
         }
         self.retention_at_ms = now_ms;
@@ -51,6 +57,10 @@ fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
     let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
     let Some(partition) = context.partitions.get_mut(&group) else { return };
     if !leads || partition.trimming || group == RaftGroupId::METADATA || !partition.config.cleanup_delete {
+        return;
+    }
+    // The objects are older than the segments, so `tiering/retention.rs` decides for both.
+    if partition.objects().is_some_and(|list| !list.rows().is_empty()) {
         return;
     }
     let config = &partition.config;

@@ -193,7 +193,8 @@ impl Rig {
     pub(crate) fn step(&mut self) -> bool {
         let more = self.shard.turn(self.now);
         let outputs = self.shard.take_outputs();
-        let Outputs { replies, messages, peer, turn, jobs, publish, fatal, outdated } = outputs;
+        let Outputs { replies, messages, peer, turn, jobs, publish, fatal, outdated, store } = outputs;
+        assert!(store.is_empty(), "the rig has no object store");
         assert_eq!(outdated, None);
         assert!(peer.is_empty() || !self.setup.cluster.is_empty(), "a single node sends no peer messages");
         self.peer.extend(peer);

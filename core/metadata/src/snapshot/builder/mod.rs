@@ -15,7 +15,7 @@ use chronik_core_config::layers::{BrokerLayers, ConfigMap};
 use chronik_core_config::topic::{MESSAGE_BYTES_MAX_FIRST, TopicConfig};
 use chronik_core_coordinator::modern::Kind;
 use chronik_wal_format::planted::{Bug, is_planted};
-use chronik_wal_format::types::{NodeId, Term};
+use chronik_wal_format::types::{NodeId, RaftIndex, Term};
 use uuid::Uuid;
 
 use super::{Departures, FinalizedFeatures, Leader, PartitionView, Snapshot, TopicView};
@@ -73,6 +73,7 @@ impl SnapshotBuilder {
             groups: Arc::default(),
             security: Arc::default(),
             features: FinalizedFeatures::default(),
+            index: RaftIndex(0),
         };
         let message_bytes_max = MESSAGE_BYTES_MAX_FIRST;
         let plain_config = Arc::new(resolve(&ConfigMap::new(), &working.layers, message_bytes_max));
@@ -83,6 +84,11 @@ impl SnapshotBuilder {
     #[must_use]
     pub fn current(&self) -> &Snapshot {
         &self.working
+    }
+
+    /// Records that the metadata log is applied up to `index`. This alone does not cause a new snapshot.
+    pub fn applied_to(&mut self, index: RaftIndex) {
+        self.working.index = index;
     }
 
     /// The next snapshot, if anything has changed since the last one.

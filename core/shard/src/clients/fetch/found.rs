@@ -56,6 +56,9 @@ impl ClientRequests {
         if item.offset >= below {
             return read_bytes;
         }
+        if (partition.log_start..partition.local_start()).contains(&item.offset) {
+            return if read_bytes > 0 { wanted } else { 0 };
+        }
         // If there is a gap between the end of the file and the start of the tail, many entries were written
         // to files after the read, so the fetch is far behind.
         let is_behind = partition.files.is_in_older_segment(item.offset)

@@ -4,10 +4,12 @@
 //! partition is read again. The decision to wait and the registration happen in one step on the owning shard,
 //! so no wake-up is lost. Records below the tail are read by a helper thread, and the fetch is evaluated when
 //! its last read completes. Batches that compaction has emptied are skipped (`skipping.rs`). A backlog is
-//! read ahead (`ahead.rs`).
+//! read ahead (`ahead.rs`). Tiered records come from a cache, and a fetch waits for them as it does for new
+//! records (`remote.rs`).
 
 mod ahead;
 mod found;
+mod remote;
 mod skipping;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +23,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 pub(super) use self::ahead::ReadsAhead;
 use self::found::Rest;
+use self::remote::read_remote;
 use self::skipping::{end_marker, hide_empty, skip_to};
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
@@ -121,7 +124,7 @@ impl ClientRequests {
             let (asked, max_bytes) = (item.offset, budget.min(item.max_bytes as usize));
             let reading = Reading { isolation: slice.isolation, max_bytes, at_least_one: empty_so_far };
             let outcome = match self.read_visible(context, item, &reading, rack.as_deref()) {
-                Source::Done(outcome) | Source::Memory(outcome) => outcome,
+                Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => outcome,
                 Source::Files { outcome, from, below } => {
                     let max_bytes = max_bytes.min(FILE_READ_BYTES_MAX);
                     let (fetch, group, at_least_one) = (number, item.group, empty_so_far);
@@ -203,18 +206,22 @@ impl ClientRequests {
         refused
     }
 
-    /// Reads an item, advancing its offset as long as the tail has only empty batches at that offset.
+    /// Reads an item, advancing its offset as long as memory has only empty batches at that offset.
     fn read_visible(
         &self,
-        context: &ShardContext,
+        context: &mut ShardContext,
         item: &mut FetchItem,
         reading: &Reading,
         rack: Option<&str>,
     ) -> Source {
         loop {
             let mut source = self.read_item(context, item, reading, rack);
-            let Source::Memory(outcome) = &mut source else { return source };
-            match hide_empty(&mut outcome.records, item.offset) {
+            let skipped_to = match &mut source {
+                Source::Memory(outcome) => hide_empty(&mut outcome.records, item.offset),
+                Source::Remote(outcome, below) => read_remote(context, item, reading, *below, outcome),
+                Source::Done(_) | Source::Files { .. } => None,
+            };
+            match skipped_to {
                 Some(next) => skip_to(item, next),
                 None => return source,
             }
@@ -328,6 +335,13 @@ impl ClientRequests {
     ) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         pending.reads -= 1;
+        // If tiered storage has replaced the segment meanwhile, the item may have been read again. Its list of
+        // aborted transactions then does not match these batches.
+        let item = pending.slice.items.get(place);
+        let is_tiered =
+            |p: &Partition| item.is_some_and(|item| (p.log_start..p.local_start()).contains(&item.offset));
+        let result = result
+            .filter(|_| !item.and_then(|item| context.partitions.get(&item.group)).is_some_and(is_tiered));
         let mut rest = None;
         if let Some(outcome) = pending.outcomes.get_mut(place) {
             match result {
@@ -519,7 +533,7 @@ impl ClientRequests {
             pending.skipped.insert(place);
         }
         match source {
-            Source::Done(outcome) | Source::Memory(outcome) => {
+            Source::Done(outcome) | Source::Memory(outcome) | Source::Remote(outcome, _) => {
                 let bytes = others + outcome.bytes();
                 if let Some(pending) = self.fetches.get_mut(&fetch) {
                     pending.outcomes[place] = outcome;

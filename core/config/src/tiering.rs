@@ -1,0 +1,170 @@
+//! Kafka's topic configs for tiered storage: their typed view and their validation. Pure.
+//!
+//! Only a cluster with an object store accepts them. For all other clusters, the config table rejects every
+//! value but the default.
+
+use super::definition::{ConfigDefinition, ConfigError, Support};
+use super::layers::{BrokerLayers, ConfigMap, topic_value};
+use super::tables::topic_config;
+use super::topic::{check_topic_config, is_compacting};
+
+const ENABLE: &str = "remote.storage.enable";
+const COPY_DISABLE: &str = "remote.log.copy.disable";
+const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+const LOCAL_MS: &str = "local.retention.ms";
+const LOCAL_BYTES: &str = "local.retention.bytes";
+
+/// The value of a local limit that means "the same as the total limit".
+const AS_TOTAL: i64 = -2;
+
+/// How a topic uses tiered storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TieringConfig {
+    /// `remote.storage.enable`.
+    pub is_enabled: bool,
+    /// `remote.log.copy.disable`: nothing more is uploaded, but existing objects are read and expire.
+    pub is_copy_disabled: bool,
+    /// `remote.log.delete.on.disable`: disabling tiered storage is allowed, and deletes the objects.
+    pub deletes_on_disable: bool,
+    /// How long uploaded records stay on disk; −1 for unlimited.
+    pub local_retention_ms: i64,
+    /// How many bytes of a partition stay on disk once they are uploaded; −1 for unlimited.
+    pub local_retention_bytes: i64,
+}
+
+/// The configs of one topic, with the broker's as defaults.
+struct Values<'a>(&'a ConfigMap, &'a BrokerLayers);
+
+impl Values<'_> {
+    fn text(&self, name: &str) -> String {
+        topic_value(topic_config(name).expect("a topic config of the table"), self.0, self.1)
+    }
+
+    fn flag(&self, name: &str) -> bool {
+        self.text(name) == "true"
+    }
+
+    fn number(&self, name: &str) -> i64 {
+        self.text(name).parse().expect("a checked number")
+    }
+
+    /// Returns the values of a local limit and of the corresponding total limit.
+    fn limits(&self, local: &str) -> (i64, i64) {
+        (self.number(local), self.number(total_name(local)).max(-1))
+    }
+}
+
+fn total_name(local: &str) -> &str {
+    local.trim_start_matches("local.")
+}
+
+impl TieringConfig {
+    pub(crate) fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Self {
+        let values = Values(own, layers);
+        let local_limit = |name| match values.limits(name) {
+            (AS_TOTAL, total) => total,
+            (local, _) => local,
+        };
+        Self {
+            is_enabled: values.flag(ENABLE),
+            is_copy_disabled: values.flag(COPY_DISABLE),
+            deletes_on_disable: values.flag(DELETE_ON_DISABLE),
+            local_retention_ms: local_limit(LOCAL_MS),
+            local_retention_bytes: local_limit(LOCAL_BYTES),
+        }
+    }
+}
+
+/// Like [`check_topic_config`], but also accepts the configs of tiered storage if the cluster has a store.
+///
+/// # Errors
+/// If the name is unknown, the value is invalid, or the cluster does not support the value.
+pub fn check_config(name: &str, value: &str, has_store: bool) -> Result<String, ConfigError> {
+    if has_store && [ENABLE, COPY_DISABLE, DELETE_ON_DISABLE, LOCAL_MS, LOCAL_BYTES].contains(&name) {
+        return ConfigDefinition { support: Support::Honoured, ..topic_config(name)?.clone() }.check(value);
+    }
+    check_topic_config(name, value)
+}
+
+/// Checks a change of a topic's own configs, each of which is valid by itself. `before` is empty for a new
+/// topic.
+///
+/// # Errors
+/// If the configs contradict each other, or the change would delete tiered records without consent.
+pub fn check_change(before: &ConfigMap, after: &ConfigMap, layers: &BrokerLayers) -> Result<(), ConfigError> {
+    let reject = |why: String| Err(ConfigError::Contradiction(why));
+    let values = Values(after, layers);
+    if !values.flag(ENABLE) {
+        if Values(before, layers).flag(ENABLE) && !values.flag(DELETE_ON_DISABLE) {
+            return reject(format!(
+                "Disabling remote storage deletes the remote data. To do that, also set {DELETE_ON_DISABLE}=true. \
+                 To keep the data readable and only stop uploads, leave {ENABLE}=true and set {COPY_DISABLE}=true."
+            ));
+        }
+        return Ok(());
+    }
+    // Replicas compact independently, and old objects would bring deleted keys back (rule 28).
+    if is_compacting(&values.text("cleanup.policy")) {
+        return reject("Remote log storage is unsupported for compacted topics.".to_owned());
+    }
+    for name in [LOCAL_BYTES, LOCAL_MS] {
+        let ((local, total), total_name) = (values.limits(name), total_name(name));
+        if local == AS_TOTAL || local == total {
+            continue;
+        }
+        if total >= 0 && (local < 0 || local > total) {
+            return reject(format!("{name}={local} must not exceed {total_name}={total}."));
+        }
+        if values.flag(COPY_DISABLE) {
+            return reject(format!("With {COPY_DISABLE}=true, {name} must be -2 or equal to {total_name}."));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn map(text: &str) -> ConfigMap {
+        let pairs = text.split_whitespace().map(|pair| pair.split_once('=').unwrap());
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    #[test]
+    fn the_configs_need_a_store() {
+        assert!(check_config(ENABLE, "true", false).is_err());
+        assert_eq!(check_config(ENABLE, "TRUE", true).unwrap(), "true");
+        assert!(check_config(LOCAL_MS, "-3", true).is_err());
+    }
+
+    #[test]
+    fn local_limits_default_to_the_total_limits() {
+        let config =
+            TieringConfig::resolve(&map("retention.bytes=9 local.retention.ms=5"), &BrokerLayers::default());
+        assert_eq!((config.local_retention_bytes, config.local_retention_ms), (9, 5));
+    }
+
+    #[test]
+    fn contradictions_are_rejected_as_in_kafka() {
+        let is_valid = |before: &str, after: &str| {
+            check_change(&map(before), &map(after), &BrokerLayers::default()).is_ok()
+        };
+        let on = "remote.storage.enable=true";
+        for (others, expected) in [
+            ("", true),
+            ("cleanup.policy=compact,delete", false),
+            ("retention.ms=10 local.retention.ms=10", true),
+            ("retention.ms=10 local.retention.ms=11", false),
+            ("retention.ms=10 local.retention.ms=-1", false),
+            ("retention.ms=-1 local.retention.ms=-1 local.retention.bytes=5", true),
+            ("retention.bytes=4 local.retention.bytes=5", false),
+            ("remote.log.copy.disable=true", true),
+            ("remote.log.copy.disable=true local.retention.bytes=5", false),
+        ] {
+            assert_eq!(is_valid("", &format!("{on} {others}")), expected, "{others}");
+        }
+        assert!(is_valid("", "retention.ms=10 local.retention.ms=11"), "an untiered topic is not checked");
+        assert!(!is_valid(on, "") && is_valid(on, "remote.log.delete.on.disable=true"));
+    }
+}

@@ -1,0 +1,74 @@
+//! The lookups by timestamp that wait for the object store. Runs on the shard.
+//!
+//! A lookup searches the objects first, because they hold the older records. It continues in the partition's
+//! files and tail only if they have no match.
+
+use std::collections::BTreeSet;
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::ClientRequests;
+use super::offsets::{end_of, found};
+use crate::Timer;
+use crate::context::ShardContext;
+use crate::message::{OffsetAnswer, OffsetQuery};
+use crate::remote::Unavailable;
+
+/// The outcome of searching a partition's objects.
+pub(super) enum RemoteSearch {
+    Known(OffsetAnswer),
+    /// The search continues when the partition is touched.
+    Waits,
+    NoMatch,
+}
+
+impl ClientRequests {
+    /// Begins or continues the search in a partition's objects, for a query that this shard may serve.
+    pub(super) fn search_remote(
+        &mut self,
+        context: &mut ShardContext,
+        request: u64,
+        item: usize,
+        query: &OffsetQuery,
+        mut from: KafkaOffset,
+    ) -> RemoteSearch {
+        match context.find_time_remote(query.group, query.timestamp, &mut from) {
+            Ok(None) => RemoteSearch::NoMatch,
+            Ok(Some(record)) => {
+                let partition = &context.partitions[&query.group];
+                let is_visible = record.0 < end_of(partition, query.isolation);
+                RemoteSearch::Known(found(is_visible.then_some(record), partition))
+            }
+            Err(Unavailable::Failed) => {
+                RemoteSearch::Known(OffsetAnswer::refused(ErrorCode::KafkaStorageError))
+            }
+            Err(Unavailable::Loading) => {
+                self.remote_searches.insert((query.group, request, item), from);
+                let timeout_ms = context.limits.tiering.map_or(0, |limits| limits.lookup_timeout_ms);
+                let deadline_ms =
+                    *self.search_deadlines.entry(request).or_insert(context.now.mono_ms + timeout_ms);
+                context.set_timer(deadline_ms, Timer::Offsets(request));
+                RemoteSearch::Waits
+            }
+        }
+    }
+
+    /// Continues the searches in these partitions.
+    pub(crate) fn wake_searches(&mut self, context: &mut ShardContext, groups: &BTreeSet<RaftGroupId>) {
+        let woken = self.remote_searches.iter().filter(|((group, ..), _)| groups.contains(group));
+        for (key, from) in woken.map(|(key, from)| (*key, *from)).collect::<Vec<_>>() {
+            self.remote_searches.remove(&key);
+            self.search_again(context, key.1, key.2, from);
+        }
+    }
+
+    /// Fails the searches of a request that still wait for the store, or those of all requests.
+    pub(crate) fn searches_timed_out(&mut self, context: &mut ShardContext, request: Option<u64>) {
+        let keys = self.remote_searches.keys().filter(|key| request.is_none_or(|request| key.1 == request));
+        for key in keys.copied().collect::<Vec<_>>() {
+            self.remote_searches.remove(&key);
+            self.search_done(context, key.1, key.2, Some(OffsetAnswer::refused(ErrorCode::RequestTimedOut)));
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The footers and blocks that a shard has loaded from the object store. Pure, and owned by the shard.
+//!
+//! The cache is in memory only, because the disk's bandwidth belongs to the WAL.
+//!
+//! Invariants: memory is reserved before a load starts, so loads in flight count against the limit. Data that
+//! nobody has read yet is not evicted for a while. If there are too many readers, they therefore take turns
+//! instead of evicting each other's data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::producer_state::AbortedTransaction;
+use chronik_wal::tiered::{Footer, ObjectId};
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+/// Time for which loaded data is safe from eviction while it waits for its first read.
+const UNREAD_KEPT_MS: u64 = 5_000;
+
+/// Time after which evictable data is dropped even if its memory is not needed.
+const UNUSED_KEPT_MS: u64 = 30_000;
+
+/// Time for which a failed load is not repeated.
+const FAILURE_KEPT_MS: u64 = 500;
+
+/// The two kinds of cached data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Footer,
+    Block,
+}
+
+/// Identifies cached data by the offset at which its object or block ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) group: RaftGroupId,
+    /// The list's `cleared` id. After tiered storage was disabled, other objects may cover the same offsets.
+    pub(super) generation: ObjectId,
+    pub(super) kind: Kind,
+    pub(super) next: KafkaOffset,
+}
+
+/// A verified block, with everything that is needed to serve it.
+#[derive(Debug)]
+pub(super) struct CachedBlock {
+    pub(super) data: Bytes,
+    pub(super) aborted: Vec<AbortedTransaction>,
+    /// Whether the block was loaded before a reader needed it.
+    pub(super) is_read_ahead: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Content {
+    Loading,
+    Footer(Arc<Footer>),
+    Block(Arc<CachedBlock>),
+    /// The load failed. The flag is set if clients must get an error.
+    Failed(bool),
+}
+
+#[derive(Debug)]
+struct Slot {
+    from: KafkaOffset,
+    bytes: u64,
+    content: Content,
+    evictable_at_ms: Option<u64>,
+    is_read: bool,
+}
+
+/// The cache of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    slots: BTreeMap<Key, Slot>,
+    evictable: BTreeSet<(u64, Key)>,
+    /// The slots of failed loads, by the time at which they are removed.
+    failed: BTreeSet<(u64, Key)>,
+    bytes: u64,
+    /// Bytes of the slots that are loading or have never been read.
+    unread_bytes: u64,
+    /// Partitions whose readers wait for memory.
+    starved: BTreeSet<RaftGroupId>,
+    /// Partitions whose readers should try again.
+    pub(crate) woken: BTreeSet<RaftGroupId>,
+}
+
+impl Cache {
+    /// Returns the bytes that are cached or being loaded, and the number of slots that hold them.
+    pub(crate) fn usage(&self) -> (u64, usize) {
+        (self.bytes, self.slots.len() - self.failed.len())
+    }
+
+    pub(super) fn unread_bytes(&self) -> u64 {
+        self.unread_bytes
+    }
+
+    /// Returns the first slot that ends above `after.next`, with its first offset.
+    pub(super) fn first_above(&self, after: Key) -> Option<(Key, KafkaOffset, &Content)> {
+        let range = Key { next: after.next.plus(1), ..after }..=Key { next: KafkaOffset(i64::MAX), ..after };
+        self.slots.range(range).next().map(|(key, slot)| (*key, slot.from, &slot.content))
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<&Content> {
+        self.slots.get(key).map(|slot| &slot.content)
+    }
+
+    /// Evicts data until `bytes` more fit within `bytes_max`. Returns false if that is not possible yet.
+    pub(super) fn make_room(&mut self, bytes: u64, bytes_max: u64, now_ms: u64) -> bool {
+        while self.bytes > 0 && self.bytes + bytes > bytes_max && !is_planted(Bug::RemoteCacheUnbounded) {
+            match self.evictable.first().copied() {
+                Some((at_ms, key)) if at_ms <= now_ms => self.remove(key),
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    /// Wakes the partition's readers when memory may have become available.
+    pub(super) fn wait_for_room(&mut self, group: RaftGroupId) {
+        self.starved.insert(group);
+    }
+
+    /// Reserves memory for a load. The key must not be in the cache.
+    pub(super) fn begin_load(&mut self, key: Key, from: KafkaOffset, bytes: u64) {
+        self.bytes += bytes;
+        self.unread_bytes += bytes;
+        let slot = Slot { from, bytes, content: Content::Loading, evictable_at_ms: None, is_read: false };
+        assert!(self.slots.insert(key, slot).is_none(), "readers of the same data share one load");
+    }
+
+    /// Stores the result of a load, and wakes the partition's readers.
+    pub(super) fn end_load(&mut self, key: Key, content: Content, now_ms: u64) {
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        slot.content = content;
+        if matches!(slot.content, Content::Failed(_)) {
+            let bytes = std::mem::take(&mut slot.bytes);
+            (self.bytes, self.unread_bytes) = (self.bytes - bytes, self.unread_bytes - bytes);
+            self.failed.insert((now_ms + FAILURE_KEPT_MS, key));
+            self.woken.append(&mut self.starved);
+        } else {
+            slot.evictable_at_ms = Some(now_ms + UNREAD_KEPT_MS);
+            self.evictable.insert((now_ms + UNREAD_KEPT_MS, key));
+        }
+        self.woken.insert(key.group);
+    }
+
+    /// Records a read of loaded data. The least recently read data is evicted first.
+    pub(super) fn mark_read(&mut self, key: Key, now_ms: u64) {
+        let Some(slot) = self.slots.get_mut(&key) else { return };
+        let Some(at_ms) = &mut slot.evictable_at_ms else { return };
+        self.evictable.remove(&(std::mem::replace(at_ms, now_ms), key));
+        self.evictable.insert((now_ms, key));
+        if !std::mem::replace(&mut slot.is_read, true) {
+            self.unread_bytes -= slot.bytes;
+            self.woken.append(&mut self.starved);
+        }
+    }
+
+    /// Drops unused data and old failures. Called every second.
+    pub(crate) fn expire(&mut self, now_ms: u64) {
+        while let Some((at_ms, key)) = self.evictable.first().copied()
+            && at_ms + UNUSED_KEPT_MS <= now_ms
+        {
+            self.remove(key);
+        }
+        while let Some((at_ms, key)) = self.failed.first().copied()
+            && at_ms <= now_ms
+        {
+            self.failed.pop_first();
+            self.remove(key);
+            self.woken.insert(key.group);
+        }
+        self.woken.append(&mut self.starved);
+    }
+
+    fn remove(&mut self, key: Key) {
+        let Some(slot) = self.slots.remove(&key) else { return };
+        self.bytes -= slot.bytes;
+        if !slot.is_read {
+            self.unread_bytes -= slot.bytes;
+        }
+        if let Some(at_ms) = slot.evictable_at_ms {
+            self.evictable.remove(&(at_ms, key));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(group: u64) -> Key {
+        Key {
+            group: RaftGroupId(group),
+            generation: ObjectId::default(),
+            kind: Kind::Block,
+            next: KafkaOffset(9),
+        }
+    }
+
+    fn block() -> Content {
+        Content::Block(Arc::new(CachedBlock {
+            data: Bytes::new(),
+            aborted: Vec::new(),
+            is_read_ahead: false,
+        }))
+    }
+
+    #[test]
+    fn readers_take_turns_when_the_cache_is_full() {
+        let mut cache = Cache::default();
+        assert!(cache.make_room(500, 100, 0), "one large block is allowed in an empty cache");
+        cache.begin_load(key(1), KafkaOffset(0), 80);
+        assert!(!cache.make_room(80, 100, 0), "a load in flight counts");
+        cache.end_load(key(1), block(), 0);
+        assert!(!cache.make_room(80, 100, UNREAD_KEPT_MS - 1), "the block has not been read");
+        cache.wait_for_room(RaftGroupId(2));
+        cache.mark_read(key(1), 7);
+        assert!(cache.woken.contains(&RaftGroupId(2)) && cache.make_room(80, 100, 7));
+        assert_eq!((cache.usage(), cache.unread_bytes()), ((0, 0), 0));
+    }
+
+    #[test]
+    fn unused_data_and_failures_expire() {
+        let mut cache = Cache::default();
+        for (group, content) in [(1, block()), (2, Content::Failed(true))] {
+            cache.begin_load(key(group), KafkaOffset(0), 10);
+            cache.end_load(key(group), content, 0);
+        }
+        assert!(cache.usage() == (10, 1) && cache.get(&key(2)).is_some());
+        cache.expire(FAILURE_KEPT_MS);
+        assert!(cache.usage() == (10, 1) && cache.get(&key(2)).is_none());
+        cache.expire(UNREAD_KEPT_MS + UNUSED_KEPT_MS);
+        assert_eq!((cache.usage(), cache.unread_bytes()), ((0, 0), 0));
+    }
+}

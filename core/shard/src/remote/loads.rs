@@ -1,0 +1,157 @@
+//! Loads footers and blocks from the object store into the cache, and verifies them. Runs on the shard.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_wal::tiered::{Footer, FormatError, ObjectKey, Row, StoreError, StoreRequest, StoreResponse};
+use chronik_wal::types::RaftGroupId;
+
+use super::cache::{CachedBlock, Content, Key, Kind};
+use super::{StoreOwner, Unavailable};
+use crate::context::ShardContext;
+
+/// A GET in flight.
+#[derive(Debug)]
+pub(crate) struct Load(Wanted);
+
+#[derive(Debug)]
+enum Wanted {
+    Footer(Key, ObjectKey),
+    /// Consecutive blocks. The key is that of the first.
+    Blocks {
+        first: Key,
+        footer: Arc<Footer>,
+        blocks: Range<usize>,
+        is_read_ahead: bool,
+    },
+}
+
+impl ShardContext {
+    /// Starts loading the footer of a row's newest object, which `key` identifies. Returns why the caller must
+    /// wait.
+    pub(super) fn load_footer(&mut self, key: Key, row: &Row) -> Unavailable {
+        let range = u64::from(row.body_bytes)..row.object_bytes();
+        if self.reserve(key.group, range.end - range.start, false) {
+            self.remote.cache.begin_load(key, row.key.from, range.end - range.start);
+            self.get(key.group, &row.key, range, Wanted::Footer(key, row.key));
+        }
+        Unavailable::Loading
+    }
+
+    /// Starts loading consecutive blocks, none of which is in the cache. `near` is any key of the partition.
+    /// Returns false if there is no memory for them.
+    pub(super) fn load_blocks(
+        &mut self,
+        near: Key,
+        footer: Arc<Footer>,
+        blocks: Range<usize>,
+        is_read_ahead: bool,
+    ) -> bool {
+        let range = footer.positions_of(blocks.clone());
+        if !self.reserve(near.group, range.end - range.start, is_read_ahead) {
+            return false;
+        }
+        let key_of = |block: usize| Key { kind: Kind::Block, next: footer.blocks[block].next, ..near };
+        for block in blocks.clone() {
+            let bytes = u64::from(footer.blocks[block].bytes);
+            self.remote.cache.begin_load(key_of(block), footer.offsets_of(block).start, bytes);
+        }
+        let (first, object) = (key_of(blocks.start), footer.row.key);
+        self.get(near.group, &object, range, Wanted::Blocks { first, footer, blocks, is_read_ahead });
+        true
+    }
+
+    fn reserve(&mut self, group: RaftGroupId, bytes: u64, is_read_ahead: bool) -> bool {
+        let bytes_max = self.limits.tiering.map_or(0, |limits| limits.cache_bytes_max);
+        let has_room = self.remote.cache.make_room(bytes, bytes_max, self.now.mono_ms);
+        if !has_room && !is_read_ahead {
+            self.remote.cache.wait_for_room(group);
+        }
+        has_room
+    }
+
+    fn get(&mut self, group: RaftGroupId, object: &ObjectKey, range: Range<u64>, wanted: Wanted) {
+        let path = self.partitions[&group].directory().object(object);
+        // A block that covers only a gap in the offsets is empty, but stores reject an empty range.
+        let range = range.start..range.end.max(range.start + 1);
+        self.ask_store(StoreOwner::Load(Load(wanted)), StoreRequest::Get(path, range));
+    }
+
+    /// Handles the result of a load.
+    pub(crate) fn loaded(&mut self, load: Load, result: Result<StoreResponse, StoreError>) {
+        let now_ms = self.now.mono_ms;
+        let group = match &load.0 {
+            Wanted::Footer(key, _) | Wanted::Blocks { first: key, .. } => key.group,
+        };
+        let data = self.data_of(group, result);
+        match load.0 {
+            Wanted::Footer(key, object) => {
+                let content =
+                    data.map_or_else(Content::Failed, |data| match Footer::decode(&data, &object) {
+                        Ok(footer) => Content::Footer(Arc::new(footer)),
+                        Err(error) => self.corrupt(group, &object, error),
+                    });
+                self.remote.cache.end_load(key, content, now_ms);
+            }
+            Wanted::Blocks { first, footer, blocks, is_read_ahead } => {
+                let (mut rest, is_single) = (data, blocks.len() == 1);
+                for number in blocks {
+                    let block = &footer.blocks[number];
+                    let content = match &mut rest {
+                        Err(is_final) => Content::Failed(*is_final),
+                        Ok(rest) => {
+                            let data = rest.split_to(rest.len().min(block.bytes as usize));
+                            // A slice would keep the whole response in memory until its last block is evicted.
+                            let data = if is_single { data } else { Bytes::copy_from_slice(&data) };
+                            let aborted = footer.aborted_in(&footer.offsets_of(number));
+                            match block.verify(&data) {
+                                Ok(()) => {
+                                    Content::Block(Arc::new(CachedBlock { data, aborted, is_read_ahead }))
+                                }
+                                Err(error) => self.corrupt(group, &footer.row.key, error),
+                            }
+                        }
+                    };
+                    self.remote.cache.end_load(Key { next: block.next, ..first }, content, now_ms);
+                }
+            }
+        }
+    }
+
+    /// Returns the bytes of a GET, or else whether clients must get an error.
+    fn data_of(
+        &mut self,
+        group: RaftGroupId,
+        result: Result<StoreResponse, StoreError>,
+    ) -> Result<Bytes, bool> {
+        let error = match result {
+            Ok(StoreResponse::Data(data)) => {
+                self.remote.failing_ms = None;
+                return Ok(data);
+            }
+            Ok(response) => unreachable!("a GET returned {response:?}"),
+            Err(error) => error,
+        };
+        self.store_failed(group, "read an object", &error);
+        if error == StoreError::NotFound {
+            return Err(true);
+        }
+        let (now_ms, failure_ms) =
+            (self.now.mono_ms, self.limits.tiering.map_or(0, |limits| limits.failure_ms));
+        // A load may take as long as `failure_ms` to fail. After a much longer gap, this is a new outage.
+        let recent = self.remote.failing_ms.filter(|(_, last_ms)| now_ms <= last_ms + 2 * failure_ms);
+        let since_ms = recent.map_or(now_ms, |(since_ms, _)| since_ms);
+        self.remote.failing_ms = Some((since_ms, now_ms));
+        Err(since_ms + failure_ms <= now_ms)
+    }
+
+    fn corrupt(&mut self, group: RaftGroupId, object: &ObjectKey, error: FormatError) -> Content {
+        self.store_failed(
+            group,
+            "read an object",
+            &StoreError::Failed(format!("{object} is corrupt: {error}")),
+        );
+        Content::Failed(true)
+    }
+}

@@ -1,0 +1,237 @@
+//! Finds tiered records by offset and by timestamp, and reads ahead of sequential readers. Runs on the shard.
+//!
+//! A search keeps its progress in an offset that the caller stores. It therefore needs only one footer or block
+//! in the cache at a time.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_wal::batch::batches;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::producer_state::AbortedTransaction;
+use chronik_wal::records::find_timestamp;
+use chronik_wal::tiered::{Footer, Row};
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::Unavailable;
+use super::cache::{CachedBlock, Content, Key, Kind};
+use crate::context::ShardContext;
+
+/// Maximum number of full-sized GETs that are read ahead of one reader.
+const GETS_AHEAD_MAX: u64 = 8;
+
+/// Consecutive batches from one block.
+pub(crate) struct RemoteBatches {
+    pub(crate) data: Bytes,
+    /// The offset at which the next read continues.
+    pub(crate) next: KafkaOffset,
+    /// The aborted transactions that overlap the batches, sorted by first offset.
+    pub(crate) aborted: Vec<AbortedTransaction>,
+}
+
+impl ShardContext {
+    /// Returns the cache key for an offset of a partition. Fails if the node has no store.
+    fn cache_key(&self, group: RaftGroupId, kind: Kind, next: KafkaOffset) -> Result<Key, Unavailable> {
+        let list =
+            self.limits.tiering.and(self.partitions.get(&group)).and_then(|partition| partition.objects());
+        Ok(Key { group, generation: list.ok_or(Unavailable::Failed)?.cleared(), kind, next })
+    }
+
+    /// Returns the narrowest known row that contains `offset`, or `None` at the tiered end.
+    fn row_at(&mut self, group: RaftGroupId, offset: KafkaOffset) -> Result<Option<Row>, Unavailable> {
+        let at = self.cache_key(group, Kind::Footer, offset)?;
+        let list = self.partitions[&group].objects();
+        let Some(listed) = list.and_then(|list| Row::containing(list.rows(), offset)) else {
+            return Ok(None);
+        };
+        // Every footer lists all earlier objects, and the nearest one does so in the most detail.
+        let mut after = at;
+        while let Some((key, _, content)) =
+            self.remote.cache.first_above(after).filter(|(key, ..)| key.next <= listed.next())
+        {
+            after = key;
+            let Content::Footer(footer) = content else { continue };
+            let row = if offset >= footer.row.from {
+                Some(footer.row)
+            } else {
+                Row::containing(&footer.earlier, offset)
+            };
+            self.remote.cache.mark_read(key, self.now.mono_ms);
+            return row.map(Some).ok_or(Unavailable::Failed);
+        }
+        Ok(Some(listed))
+    }
+
+    /// Returns the footer of a row's newest object.
+    fn footer_of(&mut self, group: RaftGroupId, row: &Row) -> Result<Arc<Footer>, Unavailable> {
+        let key = self.cache_key(group, Kind::Footer, row.next())?;
+        match self.remote.cache.get(&key) {
+            Some(Content::Footer(footer)) => Ok(footer.clone()),
+            Some(content) => Err(unavailable(content)),
+            None => Err(self.load_footer(key, row)),
+        }
+    }
+
+    /// Advances `from` past the objects for which `skips` is true, and returns the first other object. Returns
+    /// `None` at the tiered end. `skips` also gets runs, and must be true for a run only if it is true for each
+    /// of its objects.
+    pub(crate) fn first_object(
+        &mut self,
+        group: RaftGroupId,
+        from: &mut KafkaOffset,
+        skips: impl Fn(&Row) -> bool,
+    ) -> Result<Option<Row>, Unavailable> {
+        while let Some(row) = self.row_at(group, *from)? {
+            if skips(&row) {
+                *from = row.next();
+            } else if row.level == 0 {
+                return Ok(Some(row));
+            } else {
+                self.footer_of(group, &row)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the footer of the object that contains `offset`.
+    fn footer_at(&mut self, group: RaftGroupId, mut offset: KafkaOffset) -> Result<Arc<Footer>, Unavailable> {
+        let row = self.first_object(group, &mut offset, |_| false)?.ok_or(Unavailable::Failed)?;
+        self.footer_of(group, &row)
+    }
+
+    /// Returns the key and the first offset of the cached or loading block that contains `at.next`.
+    fn slot_at(&self, at: Key) -> Option<(Key, KafkaOffset, &Content)> {
+        self.remote.cache.first_above(at).filter(|(_, from, _)| *from <= at.next)
+    }
+
+    /// Returns the block that contains `offset`, with its key and first offset.
+    fn block_at(
+        &mut self,
+        group: RaftGroupId,
+        offset: KafkaOffset,
+    ) -> Result<(Key, KafkaOffset, Arc<CachedBlock>), Unavailable> {
+        let at = self.cache_key(group, Kind::Block, offset)?;
+        match self.slot_at(at) {
+            Some((key, from, Content::Block(block))) => {
+                let block = block.clone();
+                self.remote.cache.mark_read(key, self.now.mono_ms);
+                Ok((key, from, block))
+            }
+            Some((.., content)) => Err(unavailable(content)),
+            None => {
+                let footer = self.footer_at(group, offset)?;
+                let block = footer.block_at(offset);
+                self.load_blocks(at, footer, block..block + 1, false);
+                Err(Unavailable::Loading)
+            }
+        }
+    }
+
+    /// Reads the batches from the one that contains `from`, up to `below` or the end of its block. If
+    /// `at_least_one` is set, the first batch may exceed `max_bytes`.
+    pub(crate) fn read_remote(
+        &mut self,
+        group: RaftGroupId,
+        from: KafkaOffset,
+        below: KafkaOffset,
+        max_bytes: usize,
+        at_least_one: bool,
+    ) -> Result<RemoteBatches, Unavailable> {
+        let (key, block_from, block) = self.block_at(group, from)?;
+        // A reader of a single block may be looking for one record, so only its second block starts a read-ahead.
+        if block.is_read_ahead || self.remote.cache.get(&Key { next: block_from, ..key }).is_some() {
+            self.read_ahead(key);
+        }
+        let (mut start, mut end, mut next) = (0, 0, key.next.min(below));
+        for (info, _) in batches(&block.data).flatten() {
+            if info.next_offset() <= from {
+                start += info.size_bytes;
+            } else if info.next_offset() > below
+                || (end + info.size_bytes - start > max_bytes && !(at_least_one && end == start))
+            {
+                next = info.base_offset.max(from).min(next);
+                break;
+            }
+            end += info.size_bytes;
+        }
+        let overlaps =
+            |aborted: &&AbortedTransaction| aborted.first_offset < next && aborted.last_offset >= from;
+        let aborted = block.aborted.iter().filter(overlaps).copied().collect();
+        Ok(RemoteBatches { data: block.data.slice(start..end), next, aborted })
+    }
+
+    /// Loads the blocks after the one with this key, across objects. All readers together leave half of the
+    /// cache to the blocks that are needed now.
+    fn read_ahead(&mut self, mut at: Key) {
+        let Some(limits) = self.limits.tiering else { return };
+        let end = self.partitions[&at.group].local_start();
+        let mut window = limits.get_bytes_max * GETS_AHEAD_MAX;
+        let wanted = limits.get_bytes_max.min(limits.cache_bytes_max / 4);
+        while at.next < end && window >= limits.get_bytes_max {
+            if let Some((key, ..)) = self.slot_at(at) {
+                (at, window) = (key, window.saturating_sub(limits.block_bytes as u64));
+                continue;
+            }
+            if self.remote.cache.unread_bytes() + wanted > limits.cache_bytes_max / 2 {
+                return;
+            }
+            let Ok(footer) = self.footer_at(at.group, at.next) else { return };
+            let first = footer.block_at(at.next);
+            let mut bytes = 0;
+            let is_wanted = |number: &usize| {
+                let block = &footer.blocks[*number];
+                bytes += u64::from(block.bytes);
+                (bytes <= wanted || *number == first)
+                    && footer.offsets_of(*number).start < end
+                    && self.remote.cache.get(&Key { next: block.next, ..at }).is_none()
+            };
+            let count = (first..footer.blocks.len()).take_while(is_wanted).count();
+            if count == 0 || !self.load_blocks(at, footer, first..first + count, true) {
+                return;
+            }
+        }
+    }
+
+    /// Returns the offset and timestamp of the first record at or after `timestamp`, among those between `from`
+    /// and the local start. Advances `from` past the records that do not match.
+    pub(crate) fn find_time_remote(
+        &mut self,
+        group: RaftGroupId,
+        timestamp: i64,
+        from: &mut KafkaOffset,
+    ) -> Result<Option<(KafkaOffset, i64)>, Unavailable> {
+        let Some(partition) = self.partitions.get(&group) else { return Ok(None) };
+        let end = partition.local_start();
+        *from = partition.log_start.max(*from);
+        while *from < end && !is_planted(Bug::TimeSearchLocalOnly) {
+            // A block that is already loading or loaded needs no footer, which may have been evicted meanwhile.
+            if self.slot_at(self.cache_key(group, Kind::Block, *from)?).is_none() {
+                let row = self.first_object(group, from, |row| row.max_timestamp < timestamp)?;
+                let Some(row) = row.filter(|_| *from < end) else { break };
+                let footer = self.footer_of(group, &row)?;
+                let block = &footer.blocks[footer.block_at(*from)];
+                if block.max_timestamp < timestamp {
+                    *from = block.next;
+                    continue;
+                }
+            }
+            let (key, _, block) = self.block_at(group, *from)?;
+            for (_, batch) in
+                batches(&block.data).flatten().filter(|(info, _)| info.max_timestamp >= timestamp)
+            {
+                if let Some(found) =
+                    find_timestamp(batch, timestamp, *from).map_err(|_| Unavailable::Failed)?
+                {
+                    return Ok(Some(found));
+                }
+            }
+            *from = key.next;
+        }
+        Ok(None)
+    }
+}
+
+/// Returns why a slot without data cannot be used.
+fn unavailable(content: &Content) -> Unavailable {
+    if matches!(content, Content::Failed(true)) { Unavailable::Failed } else { Unavailable::Loading }
+}

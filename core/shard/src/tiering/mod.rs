@@ -1,0 +1,171 @@
+//! The background work of tiered storage on one shard (core/docs/safety.md, rule 35).
+//!
+//! ```text
+//! leader:        read files ─▶ PUT ─▶ Object entry ─▶ … ─▶ LocalStart entry ─▶ … ─▶ LogStart entry ─▶ sweep
+//! every replica:                                             └─▶ HEAD each object ─▶ delete the segments
+//! ```
+//! `upload` builds and uploads objects, `retention` decides what leaves the disks and the list, `sweep` deletes
+//! objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
+//!
+//! Each partition is examined as a whole whenever something about it has changed, and every second. Failed
+//! requests need no timers of their own for that reason.
+//!
+//! Invariant: a replaced leader needs no fencing. It uploads only committed records, under keys of its own
+//! term, its entries cannot commit, and it deletes only what no leader can name.
+
+mod retention;
+mod sweep;
+mod upload;
+mod verify;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_raft::driver::Proposal;
+use chronik_wal::entry::EntryKind;
+use chronik_wal::tiered::{Garbage, ObjectKey, Row, StoreError, StoreResponse, TieredChange, TieredEntry};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
+
+use self::retention::Retention;
+use self::sweep::Sweeper;
+pub use self::upload::{BlockJob, ReadBlock};
+use self::upload::{Cut, Uploads};
+use crate::context::ShardContext;
+use crate::partition::Partition;
+
+/// Minimum time before a failed request is repeated.
+const RETRY_MS: u64 = 500;
+
+/// The purpose of a background request to the store.
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// The upload of an object, whose path is kept for the case that the partition is gone by then.
+    Upload(Row, String),
+    /// The deletion of an object that no entry will name. If it fails, retention deletes the object later.
+    Discard,
+    /// The check of an object, after which the segments below the offset may be deleted.
+    Verify(Row, KafkaOffset),
+    /// The upload of a start marker, which precedes a sweep.
+    Mark(Term, Garbage),
+    Sweep(Term, Garbage),
+}
+
+/// The state of a partition that this shard leads. It lasts for one term.
+#[derive(Debug, Default)]
+struct Led {
+    term: Term,
+    uploads: Uploads,
+    retention: Retention,
+    sweeper: Sweeper,
+}
+
+/// The tiered storage component of a shard.
+#[derive(Default)]
+pub(super) struct Tiering {
+    /// Partitions to examine in this step.
+    changed: BTreeSet<RaftGroupId>,
+    led: BTreeMap<RaftGroupId, Led>,
+    /// Partitions for which an object is due, with the time since which its records have been waiting.
+    due: BTreeMap<RaftGroupId, u64>,
+    /// The object that is being built. There is only one, so that fetches keep a helper thread.
+    cut: Option<Cut>,
+    /// Bytes of the objects whose PUT is in flight.
+    sending_bytes: u64,
+    /// Partitions that must not be verified before a time. The time is `u64::MAX` while a HEAD is in flight.
+    verifying: BTreeMap<RaftGroupId, u64>,
+}
+
+fn is_tiered(partition: &Partition) -> bool {
+    partition.config.tiering.is_enabled || partition.tiered.is_some()
+}
+
+impl Tiering {
+    /// Called when a partition has new entries or a new leader, or when a load for it has ended.
+    pub(super) fn partition_touched(&mut self, context: &ShardContext, group: RaftGroupId) {
+        if context.partitions.get(&group).is_some_and(is_tiered) {
+            self.changed.insert(group);
+        }
+    }
+
+    /// Schedules every tiered partition. Called every second.
+    pub(super) fn tick(&mut self, context: &ShardContext) {
+        let tiered = context.partitions.iter().filter(|(_, partition)| is_tiered(partition));
+        self.changed.extend(tiered.map(|(group, _)| group).chain(self.led.keys()));
+        self.verifying.retain(|_, until_ms| *until_ms > context.now.mono_ms);
+    }
+
+    /// Does the work that is due. Returns the partitions whose segments may now be deleted.
+    pub(super) fn run(&mut self, context: &mut ShardContext) -> Vec<RaftGroupId> {
+        let mut shortened = Vec::new();
+        if !context.serves() {
+            return shortened;
+        }
+        for group in std::mem::take(&mut self.changed) {
+            self.verify(context, group);
+            self.lead(context, group);
+            let partition = context.partitions.get(&group);
+            shortened.extend(partition.filter(|p| p.deletable_below() > p.local_start()).map(|_| group));
+        }
+        self.start_cut(context);
+        shortened
+    }
+
+    fn lead(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let term =
+            context.led(group).ok().filter(|(partition, _)| is_tiered(partition)).map(|(_, term)| term);
+        self.due.remove(&group);
+        if self.led.get(&group).is_some_and(|led| Some(led.term) != term)
+            && let Some(led) = self.led.remove(&group)
+        {
+            led.uploads.abandon(context, group);
+        }
+        let Some(term) = term else { return };
+        let led = self.led.entry(group).or_insert_with(|| Led { term, ..Led::default() });
+        led.uploads.proceed(context, group, &mut self.sending_bytes);
+        led.retention.proceed(context, group, term);
+        led.sweeper.proceed(context, group, term);
+        self.due.extend(led.uploads.due_since_ms(context, group).map(|since_ms| (group, since_ms)));
+    }
+
+    /// Handles the result of a background request.
+    pub(super) fn task_done(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        task: Task,
+        result: Result<StoreResponse, StoreError>,
+    ) {
+        self.changed.insert(group);
+        let led = self.led.get_mut(&group);
+        match task {
+            Task::Upload(row, path) => {
+                self.sending_bytes -= row.object_bytes();
+                if !led.is_some_and(|led| led.uploads.put_done(context, group, &row.key, result.map(drop))) {
+                    upload::discard(context, group, path);
+                }
+            }
+            Task::Discard => {}
+            Task::Verify(row, below) => self.verified(context, group, &row, below, result),
+            Task::Mark(term, garbage) | Task::Sweep(term, garbage) => {
+                if let Some(led) = led.filter(|led| led.term == term) {
+                    let is_marker = matches!(task, Task::Mark(..));
+                    led.sweeper.request_done(context, group, term, garbage, is_marker, result.map(drop));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the entry for a change that this node decides now.
+fn entry_for(context: &ShardContext, change: TieredChange) -> TieredEntry {
+    TieredEntry { metadata_index: context.snapshot.index, change }
+}
+
+/// Proposes an entry. Returns its index, or `None` if Raft takes no proposals now.
+fn propose(context: &mut ShardContext, group: RaftGroupId, entry: &TieredEntry) -> Option<RaftIndex> {
+    let proposal = Proposal { kind: EntryKind::Tiered, data: entry.encode() };
+    context.driver.propose(group, proposal).ok().map(|(index, _)| index)
+}
+
+fn path_of(context: &ShardContext, group: RaftGroupId, key: &ObjectKey) -> String {
+    context.partitions[&group].directory().object(key)
+}

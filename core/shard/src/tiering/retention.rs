@@ -1,0 +1,101 @@
+//! The leader's retention decisions for a tiered partition: which records leave the disks (`local.retention.*`),
+//! which leave the log (`retention.*`), and the end of tiering when it is disabled. Runs on the shard.
+//!
+//! Invariants: records leave the log oldest first, so a local segment never expires while an older object
+//! stays. Size limits count each byte once, and never more bytes than exist. Whole rows expire without the
+//! store, so retention continues while the store is down.
+
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::tiered::{ObjectId, Row, TieredChange};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
+
+use super::{entry_for, propose};
+use crate::context::ShardContext;
+use crate::remote::Unavailable;
+
+/// The retention state of one partition.
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    /// The last `LocalStart` or `Clear` entry that was proposed. Only one is in flight at a time.
+    proposed: RaftIndex,
+    local_check_at_ms: u64,
+    total_check_at_ms: u64,
+    /// The oldest object, if it had not expired at the last check. Until it has, no footer needs to be read.
+    oldest: Option<Row>,
+}
+
+impl Retention {
+    pub(super) fn proceed(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
+        let now_ms = context.now.mono_ms;
+        let next_check_ms = now_ms.saturating_add(context.retention_interval_ms());
+        let partition = &context.partitions[&group];
+        let Some(list) = partition.objects().filter(|list| list.is_in_use()) else { return };
+        let (config, is_idle) = (partition.config.tiering, partition.applied >= self.proposed);
+        let change = if !config.is_enabled && config.deletes_on_disable {
+            let is_current = context.snapshot.index >= list.metadata_index();
+            is_current.then(|| TieredChange::Clear(ObjectId { term, number: context.number() }))
+        } else if config.is_enabled && (self.local_check_at_ms <= now_ms || context.is_any_disk_low()) {
+            self.local_check_at_ms = next_check_ms;
+            let bytes = if context.is_any_disk_low() { 0 } else { config.local_retention_bytes };
+            let end = if is_planted(Bug::LocalStartAhead) { partition.high_watermark } else { list.end() };
+            let start = partition.files.retention_candidate(
+                bytes,
+                config.local_retention_ms,
+                context.now.wall_ms,
+                end,
+            );
+            start.filter(|start| *start > list.local_start()).map(TieredChange::LocalStart)
+        } else {
+            None
+        };
+        if let Some(change) = change.filter(|_| is_idle) {
+            self.proposed = propose(context, group, &entry_for(context, change)).unwrap_or(self.proposed);
+        }
+        if self.total_check_at_ms <= now_ms && self.expire(context, group) != Err(Unavailable::Loading) {
+            self.total_check_at_ms = next_check_ms;
+        }
+    }
+
+    /// Proposes the log start that `retention.ms` and `retention.bytes` require, as far as it is known.
+    fn expire(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Result<(), Unavailable> {
+        let (partition, wall_ms) = (&context.partitions[&group], context.now.wall_ms);
+        let Some(list) = partition.objects().filter(|list| !list.rows().is_empty()) else { return Ok(()) };
+        if partition.trimming || !partition.config.cleanup_delete {
+            return Ok(());
+        }
+        let (retention_ms, retention_bytes) =
+            (partition.config.retention_ms, partition.config.retention_bytes);
+        // The rest of the segment that contains the tiered end is not counted, because its size is not known.
+        let total_bytes = list.total_bytes() + partition.files.bytes_around(list.end()).1;
+        let has_expired = |row: &Row| {
+            retention_ms.is_some_and(|ms| wall_ms.saturating_sub(row.retention_timestamp) > ms)
+                || retention_bytes.is_some_and(|bytes| total_bytes.saturating_sub(row.total_bytes) >= bytes)
+        };
+        let (mut start, cleared) = (partition.log_start, list.cleared());
+        let is_unlimited = retention_ms.is_none() && retention_bytes.is_none();
+        let stays = |oldest: Row| oldest.next() > start && oldest.key.id > cleared && !has_expired(&oldest);
+        let mut result = Ok(());
+        if !is_unlimited && !self.oldest.is_some_and(stays) {
+            result = context.first_object(group, &mut start, has_expired).map(|oldest| self.oldest = oldest);
+        }
+        let Some(partition) = context.partitions.get_mut(&group) else { return result };
+        // If the local segments alone exceed the size limit, all older objects have expired too.
+        let local_ms = retention_ms.filter(|_| start >= partition.local_start()).unwrap_or(-1);
+        let local_bytes = retention_bytes.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1);
+        let local =
+            partition.files.retention_candidate(local_bytes, local_ms, wall_ms, partition.high_watermark);
+        let start: KafkaOffset = start.max(local.unwrap_or_default()).min(partition.high_watermark);
+        if start > partition.log_start {
+            partition.trimming = true;
+            let (topic, partition) = (&*partition.name.topic, partition.name.index);
+            tracing::info!(
+                topic,
+                partition,
+                log_start = start.0,
+                "deleting old objects because of retention"
+            );
+            context.propose_trim(group, start);
+        }
+        result
+    }
+}

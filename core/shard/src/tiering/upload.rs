@@ -1,0 +1,334 @@
+//! Builds objects from a leader's partition files, uploads them, and proposes their entries. Runs on the shard;
+//! helper threads read the files.
+//!
+//! Several objects of a partition may be in flight. Each one's footer is built from the list as it will be once
+//! the earlier ones are applied. If that prediction turns out wrong, the entry is ignored and the object is
+//! deleted.
+//!
+//! ORDER: an entry is proposed only after its PUT has succeeded, and entries are proposed in offset order.
+//!
+//! Invariants: only records below the last stable offset are uploaded. A failed PUT is repeated with the same
+//! bytes. An object whose entry was proposed is deleted only after that entry has been applied and ignored.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use chronik_wal::disk::Disk;
+use chronik_wal::partition::{FileDone, FileJob, FilesError};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::tiered::{
+    Block, ObjectBuilder, ObjectId, ObjectKey, ObjectList, Row, StoreError, StoreRequest, TieredChange,
+    TieredEntry,
+};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
+
+use super::{RETRY_MS, Task, Tiering, entry_for, path_of, propose};
+use crate::context::ShardContext;
+use crate::partition::Partition;
+use crate::remote::StoreOwner;
+use crate::{Job, JobOwner};
+
+/// Maximum number of objects per partition that are uploading or waiting for their entry to be applied.
+const IN_FLIGHT_MAX: usize = 4;
+
+/// Time after which an object is built again if the partition's files could not be read.
+const READ_RETRY_MS: u64 = 10_000;
+
+/// Maximum upload interval while a disk is low on space, because only uploaded segments can be deleted.
+const LOW_SPACE_INTERVAL_MS: u64 = 5_000;
+
+/// Reads one block of an object from a partition's files.
+#[derive(Debug)]
+pub struct BlockJob(FileJob);
+
+/// The result of a [`BlockJob`].
+#[derive(Debug)]
+pub struct ReadBlock {
+    block: Block,
+    data: Bytes,
+    /// Bytes of the segment after this block.
+    left_bytes: u64,
+}
+
+impl BlockJob {
+    pub(crate) fn run(self, disk: &dyn Disk) -> Result<ReadBlock, FilesError> {
+        let FileDone::Read(read) = self.0.run(disk) else { unreachable!("the job is a read") };
+        let read = read?;
+        // Copied, because a slow PUT must not hold a mapping or one of the node's few read buffers.
+        let data = Bytes::copy_from_slice(&read.data);
+        Ok(ReadBlock { block: Block::of(&data, read.next_offset), data, left_bytes: read.left_bytes })
+    }
+}
+
+/// An object whose blocks are being read. A job for the next block is always in flight.
+pub(super) struct Cut {
+    group: RaftGroupId,
+    term: Term,
+    object: ObjectBuilder,
+    below: KafkaOffset,
+    /// The size of the segment that the job reads.
+    segment_bytes: u64,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// The PUT is to be sent at this time.
+    Waiting(u64),
+    Sending,
+    Stored,
+    Proposed(RaftIndex),
+}
+
+#[derive(Debug)]
+struct Upload {
+    entry: TieredEntry,
+    row: Row,
+    path: String,
+    /// Empty once the object is stored.
+    body: Vec<Bytes>,
+    stage: Stage,
+}
+
+/// The uploads of one partition.
+#[derive(Debug, Default)]
+pub(super) struct Uploads {
+    queue: VecDeque<Upload>,
+    /// The end of the newest object, and the bytes before that offset in its segment.
+    position: Option<(KafkaOffset, u64)>,
+    /// The time since which stable records have been waiting.
+    waiting_since_ms: Option<u64>,
+    /// The end of the files when they first had enough bytes for an object. The object is built once that offset
+    /// is stable. Otherwise every short advance of the last stable offset would cause a small object.
+    full_at: Option<KafkaOffset>,
+    paused_until_ms: u64,
+}
+
+/// Returns the offset below which a partition's records can be uploaded.
+fn uploadable_below(partition: &Partition) -> KafkaOffset {
+    let written = partition.files.written().next_offset;
+    if is_planted(Bug::UploadsUnstable) { written } else { written.min(partition.last_stable_offset()) }
+}
+
+/// Deletes an object that no entry names or will name.
+pub(super) fn discard(context: &mut ShardContext, group: RaftGroupId, path: String) {
+    context.ask_store(StoreOwner::Task(group, Task::Discard), StoreRequest::Delete(path));
+}
+
+impl Uploads {
+    /// Returns the list as it will be once all queued objects are applied. Returns `None` if one of them will be
+    /// ignored.
+    fn predicted(&self, partition: &Partition) -> Option<ObjectList> {
+        let mut list = partition.objects().cloned().unwrap_or_default();
+        let is_applied =
+            |upload: &&Upload| matches!(upload.stage, Stage::Proposed(index) if index <= partition.applied);
+        for upload in self.queue.iter().skip_while(is_applied) {
+            list.apply(&upload.entry).then_some(())?;
+        }
+        list.trim(partition.log_start);
+        Some(list)
+    }
+
+    /// Returns the offset at which the next object is expected to begin.
+    fn next_offset(&self, partition: &Partition) -> KafkaOffset {
+        let end =
+            self.queue.back().map(|upload| upload.row.next()).or(partition.objects().map(ObjectList::end));
+        end.unwrap_or_default().max(partition.log_start)
+    }
+
+    /// Returns the bytes of the objects that wait for their PUT to be repeated.
+    fn waiting_bytes(&self) -> u64 {
+        let waiting = self.queue.iter().filter(|upload| matches!(upload.stage, Stage::Waiting(_)));
+        waiting.map(|upload| upload.row.object_bytes()).sum()
+    }
+
+    /// If the next object is due, returns the time since which its records have been waiting.
+    pub(super) fn due_since_ms(&mut self, context: &ShardContext, group: RaftGroupId) -> Option<u64> {
+        let (limits, partition, now_ms) =
+            (context.limits.tiering?, context.partitions.get(&group)?, context.now.mono_ms);
+        let (from, below, config) =
+            (self.next_offset(partition), uploadable_below(partition), &partition.config);
+        if !config.tiering.is_enabled
+            || config.tiering.is_copy_disabled
+            || config.cleanup_compact
+            || from >= below
+        {
+            self.waiting_since_ms = None;
+            return None;
+        }
+        let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
+        if self.full_at.is_none() {
+            // A new leader does not know the position. It overestimates, which causes at most one small object.
+            let (within, after) = partition.files.bytes_around(from);
+            let before = self.position.filter(|(offset, _)| *offset == from).map_or(0, |(_, bytes)| bytes);
+            let is_full = within.saturating_sub(before) + after >= limits.object_bytes;
+            self.full_at = is_full.then(|| partition.files.written().next_offset);
+        }
+        let low_space_ms = if context.is_any_disk_low() { LOW_SPACE_INTERVAL_MS } else { u64::MAX };
+        let is_due = self.full_at.is_some_and(|offset| offset <= below)
+            || since_ms + limits.upload_interval_ms.min(low_space_ms) <= now_ms;
+        (is_due && self.queue.len() < IN_FLIGHT_MAX && self.paused_until_ms <= now_ms).then_some(since_ms)
+    }
+
+    /// Sends the PUTs that are due, proposes the stored objects, and removes the applied ones.
+    pub(super) fn proceed(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        sending_bytes: &mut u64,
+    ) {
+        let partition = &context.partitions[&group];
+        let (applied, last) = (partition.applied, partition.objects().map(ObjectList::last));
+        while self
+            .queue
+            .front()
+            .is_some_and(|first| matches!(first.stage, Stage::Proposed(index) if index <= applied))
+            && let Some(upload) = self.queue.pop_front()
+        {
+            // Each object names its predecessor, so a later object is listed only if this one is.
+            if last < Some(upload.row.key.id) {
+                discard(context, group, upload.path);
+            }
+        }
+        let mut is_next = true;
+        for upload in &mut self.queue {
+            match upload.stage {
+                Stage::Waiting(at_ms) if at_ms <= context.now.mono_ms => {
+                    upload.stage = Stage::Sending;
+                    *sending_bytes += upload.row.object_bytes();
+                    let owner = StoreOwner::Task(group, Task::Upload(upload.row, upload.path.clone()));
+                    context.ask_store(owner, StoreRequest::Put(upload.path.clone(), upload.body.clone()));
+                }
+                Stage::Stored if is_next => {
+                    upload.stage =
+                        propose(context, group, &upload.entry).map_or(Stage::Stored, Stage::Proposed);
+                }
+                _ => {}
+            }
+            is_next &= matches!(upload.stage, Stage::Proposed(_));
+        }
+    }
+
+    /// Handles the result of a PUT. Returns false if the object is no longer wanted.
+    pub(super) fn put_done(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        key: &ObjectKey,
+        result: Result<(), StoreError>,
+    ) -> bool {
+        let Some(upload) = self.queue.iter_mut().find(|upload| upload.row.key == *key) else { return false };
+        match result {
+            Err(error) if !is_planted(Bug::ProposedBeforePut) => {
+                context.store_failed(group, "upload an object", &error);
+                upload.stage = Stage::Waiting(context.now.mono_ms + RETRY_MS);
+            }
+            _ => (upload.stage, upload.body) = (Stage::Stored, Vec::new()),
+        }
+        true
+    }
+
+    /// Ends the uploads after a loss of leadership. A proposed entry may still be committed by the next leader.
+    pub(super) fn abandon(self, context: &mut ShardContext, group: RaftGroupId) {
+        for upload in self.queue {
+            match upload.stage {
+                // Deleted when the PUT has ended.
+                Stage::Sending => {}
+                Stage::Proposed(_) if !is_planted(Bug::DeletesProposed) => {}
+                _ => discard(context, group, upload.path),
+            }
+        }
+    }
+}
+
+impl Tiering {
+    /// Begins the object that has waited longest, if there is memory for it.
+    pub(super) fn start_cut(&mut self, context: &mut ShardContext) {
+        let Some(limits) = context.limits.tiering.filter(|_| self.cut.is_none() && !self.due.is_empty())
+        else {
+            return;
+        };
+        let held_bytes =
+            self.sending_bytes + self.led.values().map(|led| led.uploads.waiting_bytes()).sum::<u64>();
+        if held_bytes > 0 && held_bytes + limits.object_bytes > limits.upload_bytes_max {
+            return;
+        }
+        while self.cut.is_none()
+            && let Some(group) =
+                self.due.iter().min_by_key(|(_, since_ms)| **since_ms).map(|(group, _)| *group)
+        {
+            self.due.remove(&group);
+            let (Some(led), Some(partition)) = (self.led.get(&group), context.partitions.get(&group)) else {
+                continue;
+            };
+            let Some(list) = led.uploads.predicted(partition) else { continue };
+            let (object, below) = (ObjectBuilder::new(list.end()), uploadable_below(partition));
+            self.cut = read_block(context, Cut { group, term: led.term, object, below, segment_bytes: 0 });
+        }
+    }
+
+    /// Handles a block that a helper thread has read.
+    pub(crate) fn block_read(&mut self, context: &mut ShardContext, result: Result<ReadBlock, FilesError>) {
+        let (Some(mut cut), Some(limits)) = (self.cut.take(), context.limits.tiering) else { return };
+        let is_led = context.serves() && context.led(cut.group).is_ok_and(|(_, term)| term == cut.term);
+        let Some(led) = self.led.get_mut(&cut.group).filter(|led| is_led && led.term == cut.term) else {
+            return;
+        };
+        let (group, uploads) = (cut.group, &mut led.uploads);
+        self.changed.insert(group);
+        let read = match result {
+            Ok(read) if read.block.next > cut.object.offsets().end => read,
+            // The log start has passed these records.
+            Ok(_) | Err(FilesError::Gone { .. }) => {
+                uploads.paused_until_ms = context.now.mono_ms + RETRY_MS;
+                return;
+            }
+            Err(error) => {
+                context.store_failed(
+                    group,
+                    "read a segment to upload it",
+                    &StoreError::Failed(error.to_string()),
+                );
+                uploads.paused_until_ms = context.now.mono_ms + READ_RETRY_MS;
+                return;
+            }
+        };
+        let position = (read.block.next, cut.segment_bytes.saturating_sub(read.left_bytes));
+        cut.object.push(read.block, read.data);
+        if cut.object.bytes() < limits.object_bytes && position.0 < cut.below {
+            self.cut = read_block(context, cut);
+            return;
+        }
+        let id = ObjectId { term: cut.term, number: context.number() };
+        let (partition, offsets) = (&context.partitions[&group], cut.object.offsets());
+        let Some(list) = uploads.predicted(partition).filter(|list| list.end() == offsets.start) else {
+            return;
+        };
+        let mut aborted = partition.producers.aborted(offsets.start, offsets.end);
+        if is_planted(Bug::AbortsByMarkerOnly) {
+            aborted.retain(|aborted| aborted.last_offset < offsets.end);
+        }
+        let log_start = partition.log_start;
+        let (row, body) = cut.object.finish(id, &list, log_start, aborted, context.now.wall_ms);
+        let change =
+            TieredChange::Object { log_start, previous: list.last(), run_length: limits.run_length, row };
+        let (entry, path) = (entry_for(context, change), path_of(context, group, &row.key));
+        uploads.queue.push_back(Upload { entry, row, path, body, stage: Stage::Waiting(0) });
+        uploads.position = Some(position);
+        // The offset stays valid only while a whole object remains below it.
+        let (within, after) = partition.files.bytes_around(offsets.end);
+        let is_full = within.saturating_sub(position.1) + after >= limits.object_bytes;
+        uploads.full_at = uploads.full_at.filter(|offset| is_full && *offset > offsets.end);
+        if offsets.end >= cut.below || !is_full {
+            uploads.waiting_since_ms = None;
+        }
+    }
+}
+
+/// Starts the job for the next block. Returns `None` if the files no longer have it.
+fn read_block(context: &mut ShardContext, cut: Cut) -> Option<Cut> {
+    let (files, from) = (&context.partitions.get(&cut.group)?.files, cut.object.offsets().end);
+    let job = files.read(from, cut.below, context.limits.tiering?.block_bytes, true)?;
+    let segment_bytes = files.segment_bytes_at(from);
+    context.start_job(JobOwner::Upload, Job::Block(BlockJob(job)));
+    Some(Cut { segment_bytes, ..cut })
+}

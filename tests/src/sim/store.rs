@@ -1,0 +1,156 @@
+//! The simulated object store, which all nodes share.
+//!
+//! While the workload runs, the store delays requests, fails them before or after executing them, executes
+//! failed writes and deletions seconds later, truncates and corrupts responses, hides objects that it has
+//! acknowledged, and is down for one node or for all. `tiered` checks what the nodes do with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use chronik_core::shard::{Event, JobId};
+use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
+use rand::Rng;
+
+use super::world::{Phase, World, WorldEvent};
+
+/// The mailbox sender ID of the store's responses. No peer connection has this number.
+const STORE_LINK: usize = 1 << 15;
+
+/// Maximum time after which a request that has failed still takes effect.
+const LATE_US_MAX: u64 = 3_000_000;
+
+/// The shard that waits for a response: its node, that node's number of starts, and the shard's number.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller(usize, u64, usize, JobId);
+
+/// A request on its way to the store.
+#[derive(Debug)]
+pub struct StoreCall {
+    request: StoreRequest,
+    /// `None` if the caller has already got an error.
+    caller: Option<Caller>,
+}
+
+/// The contents and the faults of the store.
+#[derive(Debug, Default)]
+pub(super) struct Store {
+    pub(super) objects: BTreeMap<String, Bytes>,
+    /// Objects that exist, but that no request finds until the faults end.
+    pub(super) hidden: BTreeSet<String>,
+    /// The end of the current outage, and the only node that it affects.
+    outage: (u64, Option<usize>),
+}
+
+fn unavailable() -> Result<StoreResponse, StoreError> {
+    Err(StoreError::Failed("503 Service Unavailable".to_owned()))
+}
+
+impl World {
+    fn has_store_faults(&self) -> bool {
+        self.phase == Phase::Work && self.plan.store_faults
+    }
+
+    /// Returns true, and counts the fault, with the given probability.
+    fn store_fault(&mut self, probability: f64, name: &'static str) -> bool {
+        let occurs = self.has_store_faults() && self.rng.random_bool(probability);
+        if occurs {
+            self.count(name);
+        }
+        occurs
+    }
+
+    /// Sends a shard's request to the store.
+    pub(super) fn call_store(&mut self, node: usize, shard: usize, id: JobId, request: StoreRequest) {
+        let caller = Some(Caller(node, self.nodes[node].starts, shard, id));
+        let delay_us_max = if self.store_fault(0.03, "slow store") { 1_500_000 } else { 5_000 };
+        let delay_us = self.rng.random_range(100..delay_us_max);
+        self.queue.after(delay_us, WorldEvent::Store(StoreCall { request, caller }));
+    }
+
+    /// Executes a request, or fails it.
+    pub(super) fn store_step(&mut self, StoreCall { request, caller }: StoreCall) -> Result<(), String> {
+        let Some(Caller(node, starts, shard, id)) = caller else {
+            // The final checks expect that no upload arrives after the last sweep.
+            return if self.phase == Phase::Work { self.execute(request).map(drop) } else { Ok(()) };
+        };
+        if self.now_us() > self.store.outage.0 && self.store_fault(0.002, "store outage") {
+            let until_us = self.now_us() + self.rng.random_range(500_000..4_000_000);
+            self.store.outage = (until_us, self.rng.random_bool(0.5).then_some(node));
+        }
+        let (until_us, only) = self.store.outage;
+        let is_down =
+            self.has_store_faults() && self.now_us() < until_us && only.is_none_or(|only| only == node);
+        let result = if is_down || self.store_fault(0.02, "store error") {
+            unavailable()
+        } else if self.store_fault(0.02, "store request executed late") {
+            let delay_us = self.rng.random_range(0..LATE_US_MAX);
+            self.queue.after(delay_us, WorldEvent::Store(StoreCall { request, caller: None }));
+            unavailable()
+        } else {
+            self.execute(request)?
+        };
+        if self.nodes[node].starts == starts {
+            self.nodes[node].link_says(shard, STORE_LINK, Event::StoreDone(id, result), &mut self.rng);
+        }
+        Ok(())
+    }
+
+    fn visible(&self, path: &str) -> Result<Bytes, StoreError> {
+        let is_hidden = self.phase == Phase::Work && self.store.hidden.contains(path);
+        self.store.objects.get(path).filter(|_| !is_hidden).cloned().ok_or(StoreError::NotFound)
+    }
+
+    /// Returns the result of a request, or else the rule that the request violates.
+    fn execute(&mut self, request: StoreRequest) -> Result<Result<StoreResponse, StoreError>, String> {
+        match request {
+            StoreRequest::Put(path, body) => {
+                self.count("objects uploaded");
+                let body = Bytes::from(body.concat());
+                match self.store.objects.insert(path.clone(), body.clone()) {
+                    Some(before) if before != body => {
+                        return Err(format!("{path} was overwritten with other bytes"));
+                    }
+                    None if self.store_fault(0.004, "object hidden") => drop(self.store.hidden.insert(path)),
+                    _ => {}
+                }
+            }
+            StoreRequest::Head(path) => {
+                return Ok(self.visible(&path).map(|object| StoreResponse::Size(object.len() as u64)));
+            }
+            StoreRequest::Get(path, range) => {
+                self.count("objects read");
+                let Ok(object) = self.visible(&path) else { return Ok(Err(StoreError::NotFound)) };
+                let mut data = object[range.start as usize..object.len().min(range.end as usize)].to_vec();
+                if self.store_fault(0.02, "store response truncated") {
+                    data.truncate(self.rng.random_range(0..data.len()));
+                } else if self.store_fault(0.04, "store response corrupted") {
+                    // Prefer the base offset of a batch, which the batch's own checksum does not cover.
+                    let position = if self.rng.random() { 7 } else { self.rng.random_range(0..data.len()) };
+                    data.get_mut(position).into_iter().for_each(|byte| *byte ^= 1);
+                }
+                return Ok(Ok(StoreResponse::Data(data.into())));
+            }
+            StoreRequest::Delete(path) => self.delete_object(&path)?,
+            StoreRequest::Sweep(directory, garbage) => {
+                let prefix = format!("{directory}/");
+                let paths = self.store.objects.range(prefix.clone()..).map(|(path, _)| path);
+                let listed = paths.take_while(|path| path.starts_with(&prefix));
+                for path in
+                    listed.filter(|path| garbage.includes(&path[prefix.len()..])).cloned().collect::<Vec<_>>()
+                {
+                    self.delete_object(&path)?;
+                }
+            }
+        }
+        Ok(Ok(StoreResponse::Done))
+    }
+
+    fn delete_object(&mut self, path: &str) -> Result<(), String> {
+        self.check_deletion(path)?;
+        self.store.hidden.remove(path);
+        if self.store.objects.remove(path).is_some() {
+            self.count("objects deleted");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,44 @@
+//! The formats of tiered storage: objects, their keys, and the list of a partition's objects. Pure.
+//!
+//! An *object* holds a range of a partition's committed batches. Those are the same on every replica, so any
+//! leader can continue where the previous one stopped, regardless of where its own segments end.
+//!
+//! ```text
+//! log start ≤ local start ≤ tiered end ≤ last stable offset
+//!     │ store only │   both   │  disks only  │
+//! ```
+//! # Files, in reading order
+//! 1. `key`: the names of objects, and which of them may be deleted.
+//! 2. `row`: the description of one object, or of a run of consecutive objects.
+//! 3. `footer`: the layout of an object.
+//! 4. `entry`: the Raft entries that change a partition's list. `list`: the list itself.
+//! 5. `checkpoint`: the list as it is stored in the Raft group's state and in Raft snapshots.
+//! 6. `store`: requests to the object store.
+//!
+//! All numbers are little-endian.
+//!
+//! # Invariants
+//! - A record leaves the disks only when a committed entry names its object. An object is deleted only when
+//!   no leader can name it any more (core/docs/safety.md, rule 35).
+//! - A key is only ever written with the same bytes, so no conditional PUT is needed.
+//! - Every count is checked against the remaining bytes before anything is allocated.
+
+mod checkpoint;
+mod entry;
+mod footer;
+mod key;
+mod list;
+mod row;
+mod store;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+pub use checkpoint::Checkpoint;
+pub use entry::{TieredChange, TieredEntry};
+pub use footer::{Block, Footer, ObjectBuilder};
+pub use key::{Directory, Garbage, ObjectId, ObjectKey};
+pub use list::ObjectList;
+pub use row::Row;
+pub use store::{StoreError, StoreRequest, StoreResponse};
+pub use wire::FormatError;
