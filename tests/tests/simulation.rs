@@ -114,7 +114,8 @@ fn on_demand_fresh_seeds_of_tiered_storage() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn tiered_storage_survives_all_other_faults() {
-    let reports = [1, 2].map(|seed| run(&RunPlan::with_tiering(seed)).unwrap_or_else(|why| panic!("{why}")));
+    let reports =
+        [111, 114].map(|seed| run(&RunPlan::with_tiering(seed)).unwrap_or_else(|why| panic!("{why}")));
     for name in ["objects read", "objects deleted", "runs of objects", "object lists cleared", "store outage"]
     {
         assert!(reports.iter().any(|report| report.counts.contains_key(name)), "{name}: {reports:?}");
@@ -465,29 +466,36 @@ fn planted_bugs_of_tiered_storage_are_found() {
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
-        (Bug::ProposedBeforePut, 1, 0),
-        (Bug::LocalStartAhead, 1, 0),
-        (Bug::AnyObjectCounts, 1, 0),
-        (Bug::ExpiredByFirstOffset, 1, 0),
-        (Bug::ClearTakesWholeTerm, 1, 0),
-        (Bug::NoStartMarker, 1, 0),
-        (Bug::ListNotInState, 1, 0),
-        (Bug::LocalStartIsLogStart, 1, 0),
-        (Bug::ListEntryAppliedTwice, 1, 0),
-        (Bug::UploadsUnstable, 1, 0),
-        (Bug::AbortsByMarkerOnly, 1, 0),
-        (Bug::TimeSearchLocalOnly, 1, 0),
-        (Bug::MissingIsOutOfRange, 1, 0),
-        (Bug::RemoteCacheUnbounded, 1, 0),
-        (Bug::BlockUnchecked, 1, 0),
-        (Bug::DroppedUnseen, 1, 0),
-        (Bug::DeletesProposed, 3, 0),
+        (Bug::ProposedBeforePut, 1, 1),
+        (Bug::LocalStartAhead, 1, 1),
+        (Bug::AnyObjectCounts, 1, 5),
+        (Bug::ExpiredByFirstOffset, 1, 2),
+        (Bug::ClearTakesWholeTerm, 1, 6),
+        (Bug::NoStartMarker, 1, 1),
+        (Bug::ListNotInState, 1, 1),
+        (Bug::LocalStartIsLogStart, 1, 1),
+        (Bug::ListEntryAppliedTwice, 3, 5),
+        (Bug::UploadsUnstable, 1, 13),
+        (Bug::AbortsByMarkerOnly, 1, 13),
+        (Bug::TimeSearchLocalOnly, 1, 1),
+        (Bug::MissingIsOutOfRange, 1, 4),
+        (Bug::RemoteCacheUnbounded, 1, 2),
+        (Bug::BlockUnchecked, 1, 20),
+        (Bug::DroppedUnseen, 1, 13),
+        (Bug::DeletesProposed, 3, 3),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
             let plan = if nodes == 1 { RunPlan::random(seed) } else { RunPlan::fixed_cluster(seed, nodes) };
             let transacts = matches!(bug, Bug::UploadsUnstable | Bug::AbortsByMarkerOnly);
-            RunPlan { tiers: true, store_faults: true, transacts, operations: 400, ..plan }
+            let plan = RunPlan { tiers: true, store_faults: true, transacts, operations: 400, ..plan };
+            // These two bugs need rare sequences under one leader, such as disabling and enabling tiered storage.
+            match bug {
+                Bug::ClearTakesWholeTerm | Bug::AnyObjectCounts => {
+                    RunPlan { operations: 1_200, crashes: 0, disk_faults: false, recreates: false, ..plan }
+                }
+                _ => plan,
+            }
         });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
