@@ -36,6 +36,7 @@ mod rig;
 mod shares;
 mod stop;
 mod throttle;
+mod tiering;
 mod topics;
 mod upgrade;
 mod watermarks;

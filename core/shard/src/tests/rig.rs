@@ -92,6 +92,7 @@ pub(crate) struct Rig {
     pub(crate) jobs: VecDeque<(JobId, Job)>,
     /// Messages for other nodes, until [`super::Cluster`] takes them.
     pub(crate) peer: Vec<PeerOut>,
+    pub(crate) store: super::tiering::MemoryStore,
     pub(crate) fatal: Option<String>,
     pub(crate) setup: Setup,
     starts: u64,
@@ -125,6 +126,7 @@ impl Rig {
             hold_jobs: false,
             jobs: VecDeque::new(),
             peer: Vec::new(),
+            store: Default::default(),
             fatal: None,
             setup,
             starts,
@@ -194,7 +196,6 @@ impl Rig {
         let more = self.shard.turn(self.now);
         let outputs = self.shard.take_outputs();
         let Outputs { replies, messages, peer, turn, jobs, publish, fatal, outdated, store } = outputs;
-        assert!(store.is_empty(), "the rig has no object store");
         assert_eq!(outdated, None);
         assert!(peer.is_empty() || !self.setup.cluster.is_empty(), "a single node sends no peer messages");
         self.peer.extend(peer);
@@ -216,6 +217,11 @@ impl Rig {
             self.turn = Some(turn);
         }
         self.jobs.extend(jobs);
+        self.store.waiting.extend(store);
+        while let Some(response) = self.store.respond() {
+            worked = true;
+            self.handle(response);
+        }
         if !self.hold_turns {
             worked |= self.write_turn();
         }

@@ -1,0 +1,249 @@
+//! Tests of tiered storage on one node, with an object store in memory that can be stalled.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use chronik_core_coordinator::share::window::Holder;
+use chronik_core_coordinator::share::{Operation, ShareKey, ShareMessage, ShareState};
+use chronik_core_metadata::names::SHARE_STATE;
+use chronik_net_codec::ErrorCode;
+use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
+use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
+use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
+
+use super::*;
+use crate::controller::ControllerRequest;
+use crate::message::*;
+use crate::shares::{Budget, ShareItem, ShareRequest, ShareSlice, Wish};
+use crate::{Event, JobId, TieringLimits};
+
+/// Number of records that [`tiered`] produces, one batch each, ten milliseconds apart.
+const RECORDS: i64 = 100;
+const RECORD_BYTES: usize = 30_000;
+
+/// The rig's object store.
+#[derive(Default)]
+pub(crate) struct MemoryStore {
+    objects: BTreeMap<String, Bytes>,
+    /// While set, requests stay in `waiting`.
+    is_stalled: bool,
+    pub(super) waiting: VecDeque<(JobId, StoreRequest)>,
+    request_count: usize,
+    loaded_bytes: usize,
+}
+
+impl MemoryStore {
+    /// Executes the oldest waiting request.
+    pub(super) fn respond(&mut self) -> Option<Event> {
+        let (id, request) = if self.is_stalled { None } else { self.waiting.pop_front() }?;
+        self.request_count += 1;
+        Some(Event::StoreDone(id, self.execute(request)))
+    }
+
+    fn execute(&mut self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
+        let object = |path: &str| self.objects.get(path).ok_or(StoreError::NotFound);
+        match request {
+            StoreRequest::Head(path) => return Ok(StoreResponse::Size(object(&path)?.len() as u64)),
+            StoreRequest::Get(path, range) => {
+                let data = object(&path)?.slice(range.start as usize..range.end as usize);
+                self.loaded_bytes += data.len();
+                return Ok(StoreResponse::Data(data));
+            }
+            StoreRequest::Put(path, body) => drop(self.objects.insert(path, body.concat().into())),
+            StoreRequest::Delete(path) => drop(self.objects.remove(&path)),
+            StoreRequest::Sweep(directory, garbage) => {
+                let prefix = format!("{directory}/");
+                self.objects
+                    .retain(|path, _| !path.strip_prefix(&prefix).is_some_and(|name| garbage.includes(name)));
+            }
+        }
+        Ok(StoreResponse::Done)
+    }
+}
+
+/// Returns a node with a topic whose records are all in the store, and whose last segment is also on disk.
+fn tiered() -> (Rig, RaftGroupId) {
+    let mut setup = Setup::default();
+    setup.limits.tiering = Some(TieringLimits {
+        object_bytes: 256 << 10,
+        block_bytes: 64 << 10,
+        get_bytes_max: 256 << 10,
+        run_length: 3,
+        upload_interval_ms: 2_000,
+        ..TieringLimits::default()
+    });
+    setup.configs.insert("log.retention.check.interval.ms".into(), "1000".into());
+    setup.configs.insert("share.coordinator.state.topic.num.partitions".into(), "1".into());
+    let mut rig = Rig::with(setup);
+    rig.advance(2_000);
+    let configs = [
+        ("remote.storage.enable", "true"),
+        ("local.retention.bytes", "1"),
+        ("segment.bytes", "1048576"),
+        ("file.delete.delay.ms", "0"),
+    ];
+    let group = rig.topic(TOPIC, 1, &configs);
+    assert_eq!(offsets(&mut rig, group), [0, 0, -1, -1]);
+    for number in 0..RECORDS {
+        rig.produce(group, records_of(&[&[7; RECORD_BYTES]], WALL_MS + 10 * number));
+    }
+    rig.advance(8_000);
+    assert_eq!(rig.files(TOPIC, 0, ".log").len(), 1);
+    (rig, group)
+}
+
+/// Returns the log start, the local start, the last tiered offset and the first offset to be uploaded.
+fn offsets(rig: &mut Rig, group: RaftGroupId) -> [i64; 4] {
+    [-2, -4, -5, -6].map(|timestamp| rig.list_offset(group, timestamp).offset.0)
+}
+
+/// Reads the whole partition as a consumer that waits for records.
+fn consume(rig: &mut Rig, group: RaftGroupId) -> Vec<i64> {
+    let mut all = vec![];
+    while all.len() < RECORDS as usize {
+        let outcome = rig.fetch_slice(fetch_of(&[(group, all.len() as i64)], 500)).remove(0);
+        assert!(!outcome.records.is_empty(), "{outcome:?}");
+        all.extend(offsets_in(&outcome.records));
+    }
+    all
+}
+
+#[test]
+fn tiered_records_are_found_by_offset_and_by_time_also_after_a_crash() {
+    let (mut rig, group) = tiered();
+    for _ in 0..2 {
+        assert_eq!(offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS]);
+        for number in [0, 33, 67, 68, 99] {
+            let answer = rig.list_offset(group, WALL_MS + 10 * number - 5);
+            assert_eq!((answer.offset.0, answer.timestamp), (number, WALL_MS + 10 * number));
+            assert_ne!(answer.epoch, LeaderEpoch::UNKNOWN);
+        }
+        assert_eq!(consume(&mut rig, group), Vec::from_iter(0..RECORDS));
+        let store = std::mem::take(&mut rig.store);
+        rig = rig.crash();
+        rig.store.objects = store.objects;
+        rig.advance(2_000);
+    }
+}
+
+#[test]
+fn a_cold_read_loads_each_byte_once_and_an_idle_partition_costs_nothing() {
+    let (mut rig, group) = tiered();
+    rig.advance(60_000);
+    (rig.store.request_count, rig.store.loaded_bytes) = (0, 0);
+    rig.advance(60_000);
+    assert_eq!((rig.store.request_count, rig.shard.remote_cache_usage()), (0, (0, 0)));
+    consume(&mut rig, group);
+    let (requests, loaded) = (rig.store.request_count, rig.store.loaded_bytes);
+    assert!(loaded <= 68 * RECORD_BYTES * 11 / 10, "{loaded} bytes");
+    assert!(requests < 34, "{requests} requests: 34 blocks must need fewer, including the footers");
+}
+
+#[test]
+fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
+    let (mut rig, group) = tiered();
+    let local = rig.topic("local", 1, &[]);
+    rig.store.is_stalled = true;
+    rig.fill(local, 1, 10);
+    rig.fill(group, 70, RECORD_BYTES);
+    let outcomes = rig.fetch_slice(fetch_of(&[(group, 0), (local, 0)], 500));
+    assert_eq!([0, 1].map(|item| offsets_in(&outcomes[item].records).len()), [0, 1]);
+    let query = OffsetQuery {
+        group,
+        timestamp: WALL_MS,
+        current_epoch: LeaderEpoch::UNKNOWN,
+        isolation: Isolation::ReadUncommitted,
+    };
+    let (lookup, fetch) =
+        (rig.ask(Request::ListOffsets(vec![query])), rig.ask(Request::Fetch(fetch_of(&[(group, 0)], 500))));
+    rig.advance(500);
+    assert!(matches!(rig.take(fetch), Some(Reply::Fetch(outcomes)) if outcomes[0].error == ErrorCode::None));
+    rig.advance(60_000);
+    assert!(
+        matches!(rig.take(lookup), Some(Reply::Offsets(answers)) if answers[0].error == ErrorCode::RequestTimedOut)
+    );
+    assert_eq!(offsets(&mut rig, group), [0, 68, RECORDS - 1, RECORDS], "nothing more has left the disk");
+    assert_eq!(rig.read_all(group, 68).len(), 102);
+    rig.stop();
+    assert!(rig.shard.has_stopped() && !rig.store.waiting.is_empty());
+}
+
+#[test]
+fn a_missing_or_corrupt_object_is_a_storage_error_until_it_is_back() {
+    let (mut rig, group) = tiered();
+    rig.advance(60_000);
+    let (path, object) = rig.store.objects.pop_first().expect("the first object");
+    let mut flipped = object.to_vec();
+    flipped[7] ^= 1;
+    for replacement in [None, Some(flipped.into())] {
+        rig.store.objects.extend(replacement.map(|bytes| (path.clone(), bytes)));
+        let outcome = rig.fetch_slice(fetch_of(&[(group, 0)], 500)).remove(0);
+        assert_eq!((outcome.error, outcome.records.len()), (ErrorCode::KafkaStorageError, 0));
+        rig.advance(2_000);
+    }
+    rig.store.objects.insert(path, object);
+    assert_eq!(consume(&mut rig, group), Vec::from_iter(0..RECORDS));
+}
+
+#[test]
+fn retention_and_disabling_delete_objects() {
+    let (mut rig, group) = tiered();
+    let stored_bytes = |rig: &Rig| rig.store.objects.values().map(Bytes::len).sum::<usize>();
+    rig.set_config("retention.bytes", "2000000");
+    rig.advance(5_000);
+    let log_start = offsets(&mut rig, group)[0];
+    assert!((24..=33).contains(&log_start), "the limit is exceeded by less than one object: {log_start}");
+    assert_eq!(stored_bytes(&rig) / RECORD_BYTES, (RECORDS - log_start) as usize);
+    rig.set_config("remote.log.delete.on.disable", "true");
+    rig.set_config("remote.storage.enable", "false");
+    rig.advance(5_000);
+    assert_eq!((offsets(&mut rig, group), stored_bytes(&rig)), ([68, 68, -1, -1], 0));
+    assert_eq!(rig.read_all(group, 68), Vec::from_iter(68..RECORDS));
+}
+
+#[test]
+fn a_share_group_starts_at_a_tiered_record() {
+    let (mut rig, partition) = tiered();
+    rig.admin(ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]));
+    rig.advance(60_000 - (rig.now.wall_ms - WALL_MS).unsigned_abs());
+    let topic_id = rig.shard.context.snapshot.topic(TOPIC).expect("the topic exists").id;
+    for (group, reset, first_offsets) in
+        [("all", "earliest", 0..1), ("recent", "by_duration:PT59.7S", 30..60)]
+    {
+        let config = AlterableConfig::default()
+            .with_name("share.auto.offset.reset".into())
+            .with_value(Some(reset.into()));
+        let resource = AlterConfigsResource::default()
+            .with_resource_type(32)
+            .with_resource_name(group.into())
+            .with_configs(vec![config]);
+        rig.admin(ControllerRequest::IncrementalAlterConfigs(
+            IncrementalAlterConfigsRequest::default().with_resources(vec![resource]),
+        ));
+        let key = ShareKey { group: group.into(), topic_id, partition: 0 };
+        let state = ShareState { start_offset: -1, ..ShareState::default() };
+        let message = ShareMessage { operation: Operation::Ensure, key, state, ..ShareMessage::default() };
+        let message = PeerMessage::Share { group: rig.group(SHARE_STATE, 0), message };
+        rig.handle(Event::Peer { from: NodeId(1), message });
+        let wish = Wish {
+            min_bytes: 1,
+            max_wait_ms: 500,
+            only_waits: false,
+            is_exact: true,
+            range_records: 1,
+            budget: Budget::new(1, 1 << 20),
+        };
+        let slice = ShareSlice {
+            group: group.into(),
+            holder: Holder { member: "one".into(), session: 1 },
+            items: vec![ShareItem { partition, acknowledged: Vec::new(), is_fetched: true, is_new: false }],
+            wish: Some(wish),
+        };
+        let Reply::Share(rows) = rig.answer(Request::Share(Box::new(ShareRequest::Serve(slice)))) else {
+            panic!("expected a reply to a share fetch")
+        };
+        let delivered = offsets_in(&rows[0].records.0);
+        assert!(delivered.len() == 1 && first_offsets.contains(&delivered[0]), "{group}: {delivered:?}");
+    }
+}
