@@ -489,7 +489,8 @@ fn planted_bugs_of_tiered_storage_are_found() {
             let plan = if nodes == 1 { RunPlan::random(seed) } else { RunPlan::fixed_cluster(seed, nodes) };
             let transacts = matches!(bug, Bug::UploadsUnstable | Bug::AbortsByMarkerOnly);
             let plan = RunPlan { tiers: true, store_faults: true, transacts, operations: 400, ..plan };
-            // These two bugs need rare sequences under one leader, such as disabling and enabling tiered storage.
+            // These two bugs need rare sequences under one leader, such as disabling and enabling tiered
+            // storage.
             match bug {
                 Bug::ClearTakesWholeTerm | Bug::AnyObjectCounts => {
                     RunPlan { operations: 1_200, crashes: 0, disk_faults: false, recreates: false, ..plan }

@@ -23,8 +23,8 @@
 //!    shard step, in `topics.rs` when partitions are created or deleted, and in `caching.rs` and `stop.rs`.
 //!
 //! `partition/` holds the state of one replica, between Raft and the partition's files. `remote/` reads from
-//! the object store. `open/` recovers a shard at startup. `message.rs` defines the messages between shards, and
-//! `report.rs` the reports for the admin endpoint.
+//! the object store. `open/` recovers a shard at startup. `message.rs` defines the messages between shards,
+//! and `report.rs` the reports for the admin endpoint.
 //!
 //! # Invariants
 //! A partition changes only on the shard that owns it. No batch is acknowledged before the WAL write that

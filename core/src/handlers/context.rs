@@ -1,5 +1,5 @@
-//! The state that handlers work with: per shard ([`HandlerContext`]) and per connection ([`Connection`]). Also
-//! resolves the partitions that requests name to Raft groups.
+//! The state that handlers work with: per shard ([`HandlerContext`]) and per connection ([`Connection`]).
+//! Also resolves the partitions that requests name to Raft groups.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

@@ -2,8 +2,8 @@
 //! once is called a visit.
 //!
 //! There is one driver per shard, owned by the shard's event loop (the pump). The driver is pure: time, the
-//! WAL and the network appear only as arguments and results. A `WalWriteNumber` identifies one WAL write, which
-//! the code also calls a `turn`. One shard step looks like this:
+//! WAL and the network appear only as arguments and results. A `WalWriteNumber` identifies one WAL write,
+//! which the code also calls a `turn`. One shard step looks like this:
 //!
 //! ```text
 //!   step(..)  propose(..)  tick(now)  on_durable(turn)  on_entries_fetched(..)     in any order
@@ -167,8 +167,8 @@ pub struct Driver {
     counters: DriverCounters,
 }
 
-/// Hashes a Raft group id with one multiplication. The ids are consecutive numbers from the controller, so they
-/// need no protection against chosen collisions.
+/// Hashes a Raft group id with one multiplication. The ids are consecutive numbers from the controller, so
+/// they need no protection against chosen collisions.
 #[derive(Default)]
 struct GroupIdHasher(u64);
 

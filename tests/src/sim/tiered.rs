@@ -1,8 +1,8 @@
 //! Tiered topics: their configs, and the checks of core/docs/safety.md, rule 35.
 //!
-//! After each shard step, the object list of every replica is compared with the other replicas and with the real
-//! contents of the store. Every deletion is checked when the store executes it. The ordinary clients check what
-//! is read from tiered topics.
+//! After each shard step, the object list of every replica is compared with the other replicas and with the
+//! real contents of the store. Every deletion is checked when the store executes it. The ordinary clients
+//! check what is read from tiered topics.
 
 use std::collections::BTreeMap;
 

@@ -20,8 +20,8 @@ const LEVEL: u8 = 2;
 /// The tiered state of a partition after the entry at `index`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The last entry that changed the list. It may be above the start of the Raft log, so a replica must skip
-    /// the entries up to it.
+    /// The last entry that changed the list. It may be above the start of the Raft log, so a replica must
+    /// skip the entries up to it.
     pub index: RaftIndex,
     /// Kafka's log start offset. The Raft log of a tiered partition begins later.
     pub log_start: KafkaOffset,

@@ -5,7 +5,8 @@
 //!                              │ 2: local start i64
 //!                              │ 3: id
 //! ```
-//! Invariant: the effect of an entry depends only on the entries before it, so all replicas get the same list.
+//! Invariant: the effect of an entry depends only on the entries before it, so all replicas get the same
+//! list.
 
 use bytes::{Buf, BufMut, Bytes};
 

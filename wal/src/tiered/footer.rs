@@ -6,8 +6,8 @@
 //! block:   next offset i64 │ bytes u32 │ max timestamp i64 │ CRC-32C u32
 //! aborted: producer id i64 │ first offset i64 │ marker offset i64
 //! ```
-//! Each list begins with its count (u32). A *block* is a range of whole batches that is read as a unit. It has
-//! its own checksum, because a batch's checksum omits the base offset and the leader epoch.
+//! Each list begins with its count (u32). A *block* is a range of whole batches that is read as a unit. It
+//! has its own checksum, because a batch's checksum omits the base offset and the leader epoch.
 //!
 //! Invariant: an object holds only records below the last stable offset. Its footer therefore lists every
 //! aborted transaction that overlaps it, even if the marker is in a later object.

@@ -266,7 +266,8 @@ impl ClientRequests {
         }
     }
 
-    /// Ends a search, with its fallback result if `answer` is `None`. Replies if it was the request's last search.
+    /// Ends a search, with its fallback result if `answer` is `None`. Replies if it was the request's last
+    /// search.
     pub(super) fn search_done(
         &mut self,
         context: &mut ShardContext,

@@ -4,8 +4,8 @@
 //! The Raft log of a tiered partition begins at its *local start*, which may be far above Kafka's log start.
 //! Kafka's log start is therefore stored with the list ([`Checkpoint`]).
 //!
-//! Invariant: the list depends only on the committed entries up to [`Tiered::index`]. In particular, it ignores
-//! a log start that a leader has sent outside the Raft log.
+//! Invariant: the list depends only on the committed entries up to [`Tiered::index`]. In particular, it
+//! ignores a log start that a leader has sent outside the Raft log.
 
 use bytes::Bytes;
 use chronik_wal::entry::{EntryKind, LogEntry};
@@ -24,10 +24,11 @@ const EPOCHS_KEPT: usize = 64;
 pub struct Tiered {
     /// The committed objects.
     pub list: ObjectList,
-    /// The last entry applied to the list. After a restart or a Raft snapshot, it may be above the partition's
-    /// applied index.
+    /// The last entry applied to the list. After a restart or a Raft snapshot, it may be above the
+    /// partition's applied index.
     pub index: RaftIndex,
-    /// This replica has itself seen the objects below this offset in the store. At most the list's local start.
+    /// This replica has itself seen the objects below this offset in the store. At most the list's local
+    /// start.
     pub(crate) verified: KafkaOffset,
 }
 
@@ -87,8 +88,8 @@ impl Partition {
         Some(offset)
     }
 
-    /// Restores the tiered state from snapshot data, for a Raft log that begins at offset `start`. Returns the
-    /// producer state in `data`.
+    /// Restores the tiered state from snapshot data, for a Raft log that begins at offset `start`. Returns
+    /// the producer state in `data`.
     ///
     /// ORDER: call before the producer state is restored, which depends on the log start.
     pub(crate) fn restore_tiered(&mut self, data: &Bytes, start: KafkaOffset) -> Result<Bytes, FormatError> {
@@ -108,8 +109,8 @@ impl Partition {
         Ok(data.slice_ref(producers))
     }
 
-    /// Applies the entries in the partition's files that the stored list lacks. Called at startup, because Raft
-    /// does not return those entries again.
+    /// Applies the entries in the partition's files that the stored list lacks. Called at startup, because
+    /// Raft does not return those entries again.
     pub(crate) fn replay_tiered(&mut self) {
         let is_relevant = |entry: &&LogEntry| matches!(entry.kind, EntryKind::Tiered | EntryKind::LogStart);
         let entries: Vec<LogEntry> =

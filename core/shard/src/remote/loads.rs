@@ -28,8 +28,8 @@ enum Wanted {
 }
 
 impl ShardContext {
-    /// Starts loading the footer of a row's newest object, which `key` identifies. Returns why the caller must
-    /// wait.
+    /// Starts loading the footer of a row's newest object, which `key` identifies. Returns why the caller
+    /// must wait.
     pub(super) fn load_footer(&mut self, key: Key, row: &Row) -> Unavailable {
         let range = u64::from(row.body_bytes)..row.object_bytes();
         if self.reserve(key.group, range.end - range.start, false) {
@@ -102,7 +102,8 @@ impl ShardContext {
                         Err(is_final) => Content::Failed(*is_final),
                         Ok(rest) => {
                             let data = rest.split_to(rest.len().min(block.bytes as usize));
-                            // A slice would keep the whole response in memory until its last block is evicted.
+                            // A slice would keep the whole response in memory until its last block is
+                            // evicted.
                             let data = if is_single { data } else { Bytes::copy_from_slice(&data) };
                             let aborted = footer.aborted_in(&footer.offsets_of(number));
                             match block.verify(&data) {

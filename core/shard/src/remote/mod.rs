@@ -2,14 +2,15 @@
 //! [`ShardContext`], because fetches, offset lookups, share groups and retention all read objects.
 //!
 //! A read never waits. If its footer or block is not in the cache, it starts a load and returns
-//! [`Unavailable::Loading`]. The load belongs to the cache, so it outlives the request that started it. When it
-//! ends, the partition is marked as touched, and whoever still waits reads again.
+//! [`Unavailable::Loading`]. The load belongs to the cache, so it outlives the request that started it. When
+//! it ends, the partition is marked as touched, and whoever still waits reads again.
 //!
-//! `cache` holds the loaded data within its memory limit, `loads` fills it, and `reading` walks the object list.
+//! `cache` holds the loaded data within its memory limit, `loads` fills it, and `reading` walks the object
+//! list.
 //!
 //! Invariants: a block is verified before it is used. A missing or corrupt object is an error, and is never
-//! skipped or reported as out of range (core/docs/safety.md, rule 35). Requests to the store are not jobs, so a
-//! shutdown never waits for them.
+//! skipped or reported as out of range (core/docs/safety.md, rule 35). Requests to the store are not jobs, so
+//! a shutdown never waits for them.
 
 mod cache;
 mod loads;

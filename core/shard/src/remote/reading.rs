@@ -1,7 +1,7 @@
 //! Finds tiered records by offset and by timestamp, and reads ahead of sequential readers. Runs on the shard.
 //!
-//! A search keeps its progress in an offset that the caller stores. It therefore needs only one footer or block
-//! in the cache at a time.
+//! A search keeps its progress in an offset that the caller stores. It therefore needs only one footer or
+//! block in the cache at a time.
 
 use std::sync::Arc;
 
@@ -72,9 +72,9 @@ impl ShardContext {
         }
     }
 
-    /// Advances `from` past the objects for which `skips` is true, and returns the first other object. Returns
-    /// `None` at the tiered end. `skips` also gets runs, and must be true for a run only if it is true for each
-    /// of its objects.
+    /// Advances `from` past the objects for which `skips` is true, and returns the first other object.
+    /// Returns `None` at the tiered end. `skips` also gets runs, and must be true for a run only if it is
+    /// true for each of its objects.
     pub(crate) fn first_object(
         &mut self,
         group: RaftGroupId,
@@ -138,7 +138,8 @@ impl ShardContext {
         at_least_one: bool,
     ) -> Result<RemoteBatches, Unavailable> {
         let (key, block_from, block) = self.block_at(group, from)?;
-        // A reader of a single block may be looking for one record, so only its second block starts a read-ahead.
+        // A reader of a single block may be looking for one record, so only its second block starts a
+        // read-ahead.
         if block.is_read_ahead || self.remote.cache.get(&Key { next: block_from, ..key }).is_some() {
             self.read_ahead(key);
         }
@@ -192,8 +193,8 @@ impl ShardContext {
         }
     }
 
-    /// Returns the offset and timestamp of the first record at or after `timestamp`, among those between `from`
-    /// and the local start. Advances `from` past the records that do not match.
+    /// Returns the offset and timestamp of the first record at or after `timestamp`, among those between
+    /// `from` and the local start. Advances `from` past the records that do not match.
     pub(crate) fn find_time_remote(
         &mut self,
         group: RaftGroupId,
@@ -204,7 +205,8 @@ impl ShardContext {
         let end = partition.local_start();
         *from = partition.log_start.max(*from);
         while *from < end && !is_planted(Bug::TimeSearchLocalOnly) {
-            // A block that is already loading or loaded needs no footer, which may have been evicted meanwhile.
+            // A block that is already loading or loaded needs no footer, which may have been evicted
+            // meanwhile.
             if self.slot_at(self.cache_key(group, Kind::Block, *from)?).is_none() {
                 let row = self.first_object(group, from, |row| row.max_timestamp < timestamp)?;
                 let Some(row) = row.filter(|_| *from < end) else { break };

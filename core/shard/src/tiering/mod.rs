@@ -4,8 +4,8 @@
 //! leader:        read files ─▶ PUT ─▶ Object entry ─▶ … ─▶ LocalStart entry ─▶ … ─▶ LogStart entry ─▶ sweep
 //! every replica:                                             └─▶ HEAD each object ─▶ delete the segments
 //! ```
-//! `upload` builds and uploads objects, `retention` decides what leaves the disks and the list, `sweep` deletes
-//! objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
+//! `upload` builds and uploads objects, `retention` decides what leaves the disks and the list, `sweep`
+//! deletes objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
 //!
 //! Each partition is examined as a whole whenever something about it has changed, and every second. Failed
 //! requests need no timers of their own for that reason.

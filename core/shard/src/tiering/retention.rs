@@ -1,5 +1,6 @@
-//! The leader's retention decisions for a tiered partition: which records leave the disks (`local.retention.*`),
-//! which leave the log (`retention.*`), and the end of tiering when it is disabled. Runs on the shard.
+//! The leader's retention decisions for a tiered partition: which records leave the disks
+//! (`local.retention.*`), which leave the log (`retention.*`), and the end of tiering when it is disabled.
+//! Runs on the shard.
 //!
 //! Invariants: records leave the log oldest first, so a local segment never expires while an older object
 //! stays. Size limits count each byte once, and never more bytes than exist. Whole rows expire without the

@@ -4,8 +4,8 @@
 //! `file.delete.delay.ms` after the log start has moved, after an election, and daily. The last two catch
 //! uploads that reached the store after an earlier sweep.
 //!
-//! ORDER: the start marker is stored before any object below it is deleted. A reader of the bucket can then tell
-//! deleted records from lost ones.
+//! ORDER: the start marker is stored before any object below it is deleted. A reader of the bucket can then
+//! tell deleted records from lost ones.
 
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{Garbage, StoreError, StoreRequest};

@@ -1,9 +1,9 @@
-//! Builds objects from a leader's partition files, uploads them, and proposes their entries. Runs on the shard;
-//! helper threads read the files.
+//! Builds objects from a leader's partition files, uploads them, and proposes their entries. Runs on the
+//! shard; helper threads read the files.
 //!
-//! Several objects of a partition may be in flight. Each one's footer is built from the list as it will be once
-//! the earlier ones are applied. If that prediction turns out wrong, the entry is ignored and the object is
-//! deleted.
+//! Several objects of a partition may be in flight. Each one's footer is built from the list as it will be
+//! once the earlier ones are applied. If that prediction turns out wrong, the entry is ignored and the object
+//! is deleted.
 //!
 //! ORDER: an entry is proposed only after its PUT has succeeded, and entries are proposed in offset order.
 //!
@@ -97,8 +97,8 @@ pub(super) struct Uploads {
     position: Option<(KafkaOffset, u64)>,
     /// The time since which stable records have been waiting.
     waiting_since_ms: Option<u64>,
-    /// The end of the files when they first had enough bytes for an object. The object is built once that offset
-    /// is stable. Otherwise every short advance of the last stable offset would cause a small object.
+    /// The end of the files when they first had enough bytes for an object. The object is built once that
+    /// offset is stable. Otherwise every short advance of the last stable offset would cause a small object.
     full_at: Option<KafkaOffset>,
     paused_until_ms: u64,
 }
@@ -115,8 +115,8 @@ pub(super) fn discard(context: &mut ShardContext, group: RaftGroupId, path: Stri
 }
 
 impl Uploads {
-    /// Returns the list as it will be once all queued objects are applied. Returns `None` if one of them will be
-    /// ignored.
+    /// Returns the list as it will be once all queued objects are applied. Returns `None` if one of them will
+    /// be ignored.
     fn predicted(&self, partition: &Partition) -> Option<ObjectList> {
         let mut list = partition.objects().cloned().unwrap_or_default();
         let is_applied =
@@ -157,7 +157,8 @@ impl Uploads {
         }
         let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
         if self.full_at.is_none() {
-            // A new leader does not know the position. It overestimates, which causes at most one small object.
+            // A new leader does not know the position. It overestimates, which causes at most one small
+            // object.
             let (within, after) = partition.files.bytes_around(from);
             let before = self.position.filter(|(offset, _)| *offset == from).map_or(0, |(_, bytes)| bytes);
             let is_full = within.saturating_sub(before) + after >= limits.object_bytes;
@@ -227,7 +228,8 @@ impl Uploads {
         true
     }
 
-    /// Ends the uploads after a loss of leadership. A proposed entry may still be committed by the next leader.
+    /// Ends the uploads after a loss of leadership. A proposed entry may still be committed by the next
+    /// leader.
     pub(super) fn abandon(self, context: &mut ShardContext, group: RaftGroupId) {
         for upload in self.queue {
             match upload.stage {

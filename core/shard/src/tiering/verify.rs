@@ -1,7 +1,7 @@
 //! Checks that objects exist before this replica deletes the segments that they replace. Runs on the shard.
 //!
-//! Every replica does this itself. That protects the records if a node uses another bucket than the leader, if
-//! a directory is not shared between the nodes, or if the store has lost an object that it acknowledged.
+//! Every replica does this itself. That protects the records if a node uses another bucket than the leader,
+//! if a directory is not shared between the nodes, or if the store has lost an object that it acknowledged.
 
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{Row, StoreError, StoreRequest, StoreResponse};

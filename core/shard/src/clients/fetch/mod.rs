@@ -335,8 +335,8 @@ impl ClientRequests {
     ) {
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         pending.reads -= 1;
-        // If tiered storage has replaced the segment meanwhile, the item may have been read again. Its list of
-        // aborted transactions then does not match these batches.
+        // If tiered storage has replaced the segment meanwhile, the item may have been read again. Its list
+        // of aborted transactions then does not match these batches.
         let item = pending.slice.items.get(place);
         let is_tiered =
             |p: &Partition| item.is_some_and(|item| (p.log_start..p.local_start()).contains(&item.offset));
