@@ -6,8 +6,7 @@
 //! the complete old WALs or the complete new ones:
 //!
 //! ```text
-//! 1. write and sync all of wal.new/<shard>/…         discarded after a crash: meta.properties has the old
-//!    count
+//! 1. write and sync all of wal.new/<shard>/…         discarded after a crash: meta.properties has the old count
 //! 2. meta.properties: new count, wal.switch=1        from here on the new WALs are authoritative
 //! 3. wal → wal.old, wal.new → wal, remove wal.old    finish_switch, at this startup or the next one
 //! 4. meta.properties: wal.switch=0

@@ -26,9 +26,10 @@ pub struct TieringConfig {
     pub is_copy_disabled: bool,
     /// `remote.log.delete.on.disable`: disabling tiered storage is allowed, and deletes the objects.
     pub deletes_on_disable: bool,
-    /// How long uploaded records stay on disk; −1 for unlimited.
+    /// `local.retention.ms`: record age at which an uploaded segment is deleted from disk; −1 for unlimited.
     pub local_retention_ms: i64,
-    /// How many bytes of a partition stay on disk once they are uploaded; −1 for unlimited.
+    /// `local.retention.bytes`: local size above which uploaded segments are deleted; −1 for unlimited.
+    /// Treated as 0 while any node is low on disk space.
     pub local_retention_bytes: i64,
 }
 

@@ -165,7 +165,8 @@ pub struct Outputs {
     pub turn: Option<TurnWrite>,
     /// Jobs for the helper threads.
     pub jobs: Vec<(JobId, Job)>,
-    /// Requests to the object store. They must not run on the helper threads, which produce depends on.
+    /// Requests to the object store. They must not run on the helper threads, or a slow store would delay
+    /// Produce requests.
     pub store: Vec<(JobId, StoreRequest)>,
     /// A new metadata snapshot for all shards, and what changed (shard 0 only).
     pub publish: Option<(Arc<Snapshot>, Arc<[Change]>)>,

@@ -10,9 +10,9 @@
 //!     00000000000000000000.log            record batches only
 //!     00000000000000000000.sidx           sparse index (index.rs), can be rebuilt
 //!     00000000000000000000.raft           non-batch entries, terms, the seal (raft_log_file.rs)
-//!     00000000000000004711.snapshot       producer state as of an offset, in Kafka's format, encoded by the
-//!     caller leader-epoch-checkpoint             for Kafka's tools partition.metadata                  the
-//!     topic id
+//!     00000000000000004711.snapshot       producer state as of an offset, in Kafka's format, encoded by the caller
+//!     leader-epoch-checkpoint             for Kafka's tools
+//!     partition.metadata                  the topic id
 //! ```
 //!
 //! Reading order: this file, `segment`, `write` (built on `append`), `ahead`, `read` (built on `view`,
@@ -326,8 +326,8 @@ impl PartitionLog {
         others.map(|other| &other.entry).filter(move |entry| entry.index >= from)
     }
 
-    /// Returns the summary ([`SegmentSummary`]) of the last segment. If there is no segment, returns that of
-    /// an empty segment at the log start.
+    /// Returns the summary ([`SegmentSummary`]) of the last segment. If there is no segment, returns that of an empty
+    /// segment at the log start.
     fn end(&self) -> SegmentSummary {
         self.segments.back().map_or_else(|| SegmentSummary::empty(self.empty_head()), |segment| segment.shape)
     }

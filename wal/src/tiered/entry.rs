@@ -23,7 +23,8 @@ const CLEAR: u8 = 3;
 /// A change to a partition's object list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TieredChange {
-    /// An object is in the store. Ignored unless it begins at the tiered end and follows `previous`.
+    /// An object is in the store. Ignored unless it begins at the tiered end, `previous` is the last listed
+    /// object, and its id is above both that object's and the last `Clear`'s.
     Object {
         /// The committed log start offset that the leader knew.
         log_start: KafkaOffset,

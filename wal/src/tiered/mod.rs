@@ -18,8 +18,8 @@
 //! All numbers are little-endian.
 //!
 //! # Invariants
-//! - A record leaves the disks only when a committed entry names its object. An object is deleted only when
-//!   no leader can name it any more (core/docs/safety.md, rule 35).
+//! - A retained record is deleted from disk only after the entry for its object is committed. An object is
+//!   deleted only when no current or future leader can need it (core/docs/safety.md, rule 35).
 //! - A key is only ever written with the same bytes, so no conditional PUT is needed.
 //! - Every count is checked against the remaining bytes before anything is allocated.
 

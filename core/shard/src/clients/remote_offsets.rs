@@ -18,7 +18,7 @@ use crate::remote::Unavailable;
 /// The outcome of searching a partition's objects.
 pub(super) enum RemoteSearch {
     Known(OffsetAnswer),
-    /// The search continues when the partition is touched.
+    /// The search continues when the partition's waiting requests are woken.
     Waits,
     NoMatch,
 }

@@ -9,8 +9,9 @@
 //! (fetch), `tiered.rs` (the list of objects in tiered storage).
 //!
 //! Invariants: the high watermark is the end of the applied log and never moves back. The log start moves
-//! only through a committed entry. A batch is acknowledged only when its exact entry (index, term) is
-//! applied, or when every voter has cached that entry (core/docs/safety.md, rule 33).
+//! only to the offset of a committed entry, which a follower may also learn from a message (`space.rs`). A
+//! batch is acknowledged only when its exact entry (index, term) is applied, or when every voter has cached
+//! that entry (core/docs/safety.md, rule 33).
 
 pub mod append;
 pub mod apply;

@@ -135,9 +135,9 @@ impl Partition {
     /// Returns whether a producer snapshot file may be written, given that the WAL is durable up to write
     /// `durable`.
     ///
-    /// ORDER: the current log start offset must be durable first. A snapshot omits the aborted transactions
-    /// below the log start. If a restart combined it with an older log start, `read_committed` consumers
-    /// would receive the records of those transactions.
+    /// ORDER: the local start (the log start, unless the partition is tiered) must be durable first. A
+    /// snapshot omits the aborted transactions below it. If a restart combined it with an older log start,
+    /// `read_committed` consumers would receive the records of those transactions.
     pub(crate) fn may_snapshot_producers(&self, durable: WalWriteNumber) -> bool {
         let (offset, turn) = self.logged_start;
         offset >= self.local_start() && turn <= durable

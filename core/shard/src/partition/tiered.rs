@@ -46,7 +46,8 @@ impl Partition {
     }
 
     /// Returns the first offset that this replica reads from its own disk. The offsets between the log start
-    /// and this one are read from the object store.
+    /// and this one are read from the object store. This is Kafka's local log start offset. It may lag
+    /// [`ObjectList::local_start`], the committed offset below which replicas may delete segments.
     #[must_use]
     pub fn local_start(&self) -> KafkaOffset {
         self.log_start.max(self.raft_start)

@@ -3,7 +3,7 @@
 //!
 //! A read never waits. If its footer or block is not in the cache, it starts a load and returns
 //! [`Unavailable::Loading`]. The load belongs to the cache, so it outlives the request that started it. When
-//! it ends, the partition is marked as touched, and whoever still waits reads again.
+//! it ends, the partition's waiting requests are woken and read again.
 //!
 //! `cache` holds the loaded data within its memory limit, `loads` fills it, and `reading` walks the object
 //! list.
@@ -38,7 +38,7 @@ pub struct TieringLimits {
     pub block_bytes: usize,
     /// Number of rows that are merged into a run. At least 2.
     pub run_length: u8,
-    /// Records are uploaded after this time at the latest. It bounds what a lost cluster loses.
+    /// Time after which stable records are due for upload, even if they do not fill an object.
     pub upload_interval_ms: u64,
     /// Memory for objects that are being built or uploaded.
     pub upload_bytes_max: u64,
@@ -71,7 +71,7 @@ impl Default for TieringLimits {
 /// Why tiered records cannot be returned now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unavailable {
-    /// The partition will be touched when it is worth trying again.
+    /// The data is not cached yet. The partition's waiting requests are woken when they should retry.
     Loading,
     /// The object is missing or corrupt, or the store has been failing for a long time.
     Failed,
@@ -110,7 +110,7 @@ impl ShardContext {
             && self.remote.warnings.is_due_at(self.now.mono_ms)
         {
             let (topic, partition) = (&*partition.name.topic, partition.name.index);
-            tracing::warn!(topic, partition, %error, "tiered storage: cannot {operation}; it will be retried");
+            tracing::warn!(topic, partition, %error, "tiered storage: cannot {operation}; retrying");
         }
     }
 }

@@ -161,8 +161,8 @@ impl ShardContext {
         Ok(RemoteBatches { data: block.data.slice(start..end), next, aborted })
     }
 
-    /// Loads the blocks after the one with this key, across objects. All readers together leave half of the
-    /// cache to the blocks that are needed now.
+    /// Loads the blocks after the one with this key, across objects. Stops before unread data would exceed
+    /// half of the cache, so that requested blocks still fit.
     fn read_ahead(&mut self, mut at: Key) {
         let Some(limits) = self.limits.tiering else { return };
         let end = self.partitions[&at.group].local_start();

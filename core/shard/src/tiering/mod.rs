@@ -10,8 +10,8 @@
 //! Each partition is examined as a whole whenever something about it has changed, and every second. Failed
 //! requests need no timers of their own for that reason.
 //!
-//! Invariant: a replaced leader needs no fencing. It uploads only committed records, under keys of its own
-//! term, its entries cannot commit, and it deletes only what no leader can name.
+//! Invariant: a former leader needs no fencing. It uploads only committed records, and its keys contain its
+//! term. It cannot commit new entries. It deletes only objects that no later leader can need.
 
 mod retention;
 mod sweep;
@@ -66,11 +66,12 @@ pub(super) struct Tiering {
     led: BTreeMap<RaftGroupId, Led>,
     /// Partitions for which an object is due, with the time since which its records have been waiting.
     due: BTreeMap<RaftGroupId, u64>,
-    /// The object that is being built. There is only one, so that fetches keep a helper thread.
+    /// The object that is being built. Only one is built at a time, so that uploads occupy at most one helper
+    /// thread.
     cut: Option<Cut>,
     /// Bytes of the objects whose PUT is in flight.
     sending_bytes: u64,
-    /// Partitions that must not be verified before a time. The time is `u64::MAX` while a HEAD is in flight.
+    /// Earliest time of each partition's next HEAD request; `u64::MAX` while one is in flight.
     verifying: BTreeMap<RaftGroupId, u64>,
 }
 

@@ -3,8 +3,9 @@
 //! Runs on the shard.
 //!
 //! Invariants: records leave the log oldest first, so a local segment never expires while an older object
-//! stays. Size limits count each byte once, and never more bytes than exist. Whole rows expire without the
-//! store, so retention continues while the store is down.
+//! stays. `retention.bytes` counts a byte that is both local and uploaded once, and may undercount. Expiring
+//! a whole row of the object list needs no request to the store, so retention continues while the store is
+//! down.
 
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{ObjectId, Row, TieredChange};

@@ -157,8 +157,8 @@ impl Uploads {
         }
         let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
         if self.full_at.is_none() {
-            // A new leader does not know the position. It overestimates, which causes at most one small
-            // object.
+            // A new leader does not know how much of this segment is uploaded, so it counts all of it as
+            // waiting. That causes at most one undersized object.
             let (within, after) = partition.files.bytes_around(from);
             let before = self.position.filter(|(offset, _)| *offset == from).map_or(0, |(_, bytes)| bytes);
             let is_full = within.saturating_sub(before) + after >= limits.object_bytes;
@@ -316,7 +316,7 @@ impl Tiering {
         let (entry, path) = (entry_for(context, change), path_of(context, group, &row.key));
         uploads.queue.push_back(Upload { entry, row, path, body, stage: Stage::Waiting(0) });
         uploads.position = Some(position);
-        // The offset stays valid only while a whole object remains below it.
+        // Keep `full_at` only if it is beyond this object and the remaining bytes fill another object.
         let (within, after) = partition.files.bytes_around(offsets.end);
         let is_full = within.saturating_sub(position.1) + after >= limits.object_bytes;
         uploads.full_at = uploads.full_at.filter(|offset| is_full && *offset > offsets.end);

@@ -52,7 +52,7 @@ impl Tiering {
             Err(error) => error.to_string(),
         };
         let error = StoreError::Failed(format!("{}: {why}", row.key));
-        context.store_failed(group, "find an uploaded object, so its records stay on disk", &error);
+        context.store_failed(group, "verify an object before deleting its local segments", &error);
         self.verifying.insert(group, context.now.mono_ms + RETRY_MS);
     }
 }
