@@ -112,11 +112,20 @@ impl Replication {
     }
 
     /// Called when the metadata contains all Raft groups up to `newest`. Returns the messages that arrived
-    /// early.
+    /// early for these groups. The others stay queued: a node whose metadata lags has thousands of them, and
+    /// would fall further behind if it handled them all again for each new topic.
     pub(crate) fn take_early(&mut self, context: &mut ShardContext, newest: RaftGroupId) -> EarlyMessages {
         self.newest_group = self.newest_group.max(newest);
-        context.memory.early_bytes = 0;
-        std::mem::take(&mut self.early)
+        let mut known = EarlyMessages::new();
+        self.early.retain_mut(|(from, group, message)| {
+            let is_known = *group <= self.newest_group;
+            if is_known {
+                context.memory.early_bytes -= message_bytes(message);
+                known.push_back((*from, *group, std::mem::take(message)));
+            }
+            !is_known
+        });
+        known
     }
 
     /// Handles a node becoming reachable.

@@ -51,3 +51,18 @@ fn metadata_that_would_outgrow_its_limit_is_rejected_and_the_node_restarts() {
     assert_eq!(rig.shard.metrics().limits.get(Limit::MetadataSize), 1);
     assert_eq!(rig.crash().shard.context.snapshot.topics.len(), created);
 }
+
+#[test]
+fn early_messages_are_handled_only_once_their_raft_group_is_known() {
+    use chronik_wal::types::{NodeId, RaftGroupId};
+    let mut rig = Rig::new();
+    for group in [70, 50, 60, 50].map(RaftGroupId) {
+        let message = crate::message::PeerMessage::Raft { group, message: Default::default() };
+        rig.handle(crate::Event::Peer { from: NodeId(2), message });
+    }
+    for (newest, expected) in [(40, &[][..]), (60, &[50, 60, 50]), (70, &[70])] {
+        let known = rig.shard.replication.take_early(&mut rig.shard.context, RaftGroupId(newest));
+        assert_eq!(known.iter().map(|(_, group, _)| group.0).collect::<Vec<_>>(), expected);
+    }
+    assert_eq!(rig.shard.context.memory.early_bytes, 0);
+}
