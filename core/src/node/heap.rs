@@ -15,7 +15,7 @@ const MMAP_THRESHOLD_BYTES: i32 = 32 << 20;
 
 /// Number of consecutive checks that trim after the load has shrunk. On a busy machine, the memory of a
 /// deleted topic may be freed many seconds after its deletion.
-const TRIMS_PER_SHRINK: u8 = 3;
+const TRIMS_PER_SHRINK: u8 = 5;
 
 /// Configures the allocator for the whole process.
 pub(super) fn configure() {
@@ -80,10 +80,11 @@ mod tests {
     #[test]
     fn trims_only_at_startup_and_when_load_shrinks() {
         let mut trimmer = Trimmer::new();
-        let counts = [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
+        let counts =
+            [[0, 0], [100, 8], [90, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 8], [70, 2]];
         assert_eq!(
             counts.map(|counts| trimmer.is_due(counts)),
-            [true, false, false, true, true, true, false, true]
+            [true, false, false, true, true, true, true, true, false, true]
         );
     }
 
