@@ -1,6 +1,6 @@
 //! Requests from a shard to the object store, and their results. Data types only.
 //!
-//! Whoever executes a request must respond exactly once and within a bounded time, and should leave retries
+//! The store client must respond exactly once and within a bounded time, and should leave retries
 //! to the shard. A request that has failed may still take effect later.
 
 use std::ops::Range;

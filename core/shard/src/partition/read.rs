@@ -93,7 +93,7 @@ impl Partition {
         if item.offset >= below || (max_bytes == 0 && !at_least_one) {
             return Source::Done(outcome);
         }
-        if item.offset < self.local_start() {
+        if self.is_remote(item.offset) {
             return Source::Remote(outcome, below);
         }
         if isolation == Isolation::ReadCommitted {

@@ -53,6 +53,11 @@ impl Partition {
         self.log_start.max(self.raft_start)
     }
 
+    /// Returns whether this replica reads an offset from the object store.
+    pub(crate) fn is_remote(&self, offset: KafkaOffset) -> bool {
+        (self.log_start..self.local_start()).contains(&offset)
+    }
+
     /// Returns the offset below which this replica may delete segments.
     pub(crate) fn deletable_below(&self) -> KafkaOffset {
         self.local_start().max(self.tiered.as_ref().map_or(KafkaOffset(0), |tiered| tiered.verified))

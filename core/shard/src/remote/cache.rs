@@ -3,7 +3,7 @@
 //! The cache is in memory only, because the disk's bandwidth belongs to the WAL.
 //!
 //! Invariants: memory is reserved before a load starts, so loads in flight count against the limit. Data that
-//! nobody has read yet is not evicted for a while. If there are too many readers, they therefore take turns
+//! has not been read is not evicted for a while. If there are too many readers, they therefore take turns
 //! instead of evicting each other's data.
 
 use std::collections::{BTreeMap, BTreeSet};

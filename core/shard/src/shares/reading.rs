@@ -174,11 +174,7 @@ impl SharedPartition {
         below: KafkaOffset,
         may_read: bool,
     ) -> Option<(Vec<Bytes>, KafkaOffset, Option<Vec<AbortedTransaction>>)> {
-        if context
-            .partitions
-            .get(&self.partition)
-            .is_some_and(|p| (p.log_start..p.local_start()).contains(&from))
-        {
+        if context.partitions.get(&self.partition).is_some_and(|partition| partition.is_remote(from)) {
             self.piece = None;
             let read = context.read_remote(self.partition, from, below, PIECE_BYTES, true);
             self.is_unreadable = matches!(read, Err(Unavailable::Failed));

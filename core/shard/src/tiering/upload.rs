@@ -135,6 +135,15 @@ impl Uploads {
         end.unwrap_or_default().max(partition.log_start)
     }
 
+    /// Returns the bytes in the partition's files from offset `from` on. A new leader does not know how much
+    /// of that offset's segment is uploaded, so it counts all of it. That causes at most one undersized
+    /// object.
+    fn backlog_bytes(&self, partition: &Partition, from: KafkaOffset) -> u64 {
+        let (within, after) = partition.files.bytes_around(from);
+        let before = self.position.filter(|(offset, _)| *offset == from).map_or(0, |(_, bytes)| bytes);
+        within.saturating_sub(before) + after
+    }
+
     /// Returns the bytes of the objects that wait for their PUT to be repeated.
     fn waiting_bytes(&self) -> u64 {
         let waiting = self.queue.iter().filter(|upload| matches!(upload.stage, Stage::Waiting(_)));
@@ -157,11 +166,7 @@ impl Uploads {
         }
         let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
         if self.full_at.is_none() {
-            // A new leader does not know how much of this segment is uploaded, so it counts all of it as
-            // waiting. That causes at most one undersized object.
-            let (within, after) = partition.files.bytes_around(from);
-            let before = self.position.filter(|(offset, _)| *offset == from).map_or(0, |(_, bytes)| bytes);
-            let is_full = within.saturating_sub(before) + after >= limits.object_bytes;
+            let is_full = self.backlog_bytes(partition, from) >= limits.object_bytes;
             self.full_at = is_full.then(|| partition.files.written().next_offset);
         }
         let low_space_ms = if context.is_any_disk_low() { LOW_SPACE_INTERVAL_MS } else { u64::MAX };
@@ -317,8 +322,7 @@ impl Tiering {
         uploads.queue.push_back(Upload { entry, row, path, body, stage: Stage::Waiting(0) });
         uploads.position = Some(position);
         // Keep `full_at` only if it is beyond this object and the remaining bytes fill another object.
-        let (within, after) = partition.files.bytes_around(offsets.end);
-        let is_full = within.saturating_sub(position.1) + after >= limits.object_bytes;
+        let is_full = uploads.backlog_bytes(partition, offsets.end) >= limits.object_bytes;
         uploads.full_at = uploads.full_at.filter(|offset| is_full && *offset > offsets.end);
         if offsets.end >= cut.below || !is_full {
             uploads.waiting_since_ms = None;

@@ -56,7 +56,7 @@ impl ClientRequests {
         if item.offset >= below {
             return read_bytes;
         }
-        if (partition.log_start..partition.local_start()).contains(&item.offset) {
+        if partition.is_remote(item.offset) {
             return if read_bytes > 0 { wanted } else { 0 };
         }
         // If there is a gap between the end of the file and the start of the tail, many entries were written

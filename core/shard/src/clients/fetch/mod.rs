@@ -337,11 +337,9 @@ impl ClientRequests {
         pending.reads -= 1;
         // If tiered storage has replaced the segment meanwhile, the item may have been read again. Its list
         // of aborted transactions then does not match these batches.
-        let item = pending.slice.items.get(place);
-        let is_tiered =
-            |p: &Partition| item.is_some_and(|item| (p.log_start..p.local_start()).contains(&item.offset));
-        let result = result
-            .filter(|_| !item.and_then(|item| context.partitions.get(&item.group)).is_some_and(is_tiered));
+        let is_remote =
+            |item: &FetchItem| context.partitions.get(&item.group).is_some_and(|p| p.is_remote(item.offset));
+        let result = result.filter(|_| !pending.slice.items.get(place).is_some_and(is_remote));
         let mut rest = None;
         if let Some(outcome) = pending.outcomes.get_mut(place) {
             match result {
