@@ -13,6 +13,7 @@
 //! shards=2
 //! wal.switch=0           (1 while `wal.new` is replacing `wal`, see `reshard`)
 //! wal.dir=/fast/chronik  (since version 2, and only if the WALs are in another directory)
+//! store=1                (since version 3, and only if the node uses an object store)
 //! checksum=89abcdef
 //! ```
 
@@ -28,7 +29,9 @@ use crate::frame::WalIdentity;
 use crate::types::{NodeId, ShardId};
 
 /// The newest supported format version of the data directory. Newer versions are rejected (rule 25).
-pub const DIRECTORY_VERSION: u32 = 2;
+pub const DIRECTORY_VERSION: u32 = 3;
+/// Format version of a data directory whose WALs are elsewhere.
+const WAL_DIR_VERSION: u32 = 2;
 /// Format version of a data directory that contains its own WALs. Every release supports it.
 const WITH_WAL_VERSION: u32 = 1;
 /// Maximum number of shards. It exceeds the core count of any machine.
@@ -54,6 +57,8 @@ pub struct Identity {
     pub wal_switch: bool,
     /// The parent directory of `wal`, if it is not the data directory. An absolute path without line breaks.
     pub wal_dir: Option<PathBuf>,
+    /// Whether the logs may hold entries of tiered storage, which older releases would take for corruption.
+    pub uses_store: bool,
 }
 
 /// Why a data directory cannot be used.
@@ -129,7 +134,15 @@ impl Identity {
     /// Creates the identity of a new data directory.
     #[must_use]
     pub fn new(node: NodeId, directory: [u8; 16], shards: u16) -> Self {
-        Self { cluster_id: None, node, directory, shards, wal_switch: false, wal_dir: None }
+        Self {
+            cluster_id: None,
+            node,
+            directory,
+            shards,
+            wal_switch: false,
+            wal_dir: None,
+            uses_store: false,
+        }
     }
 
     /// Returns the parent directory of `wal`.
@@ -212,7 +225,11 @@ impl Identity {
             let _ = write!(text, "{byte:02x}");
             text
         });
-        let version = if self.wal_dir.is_some() { DIRECTORY_VERSION } else { WITH_WAL_VERSION };
+        let version = match self.wal_dir {
+            _ if self.uses_store => DIRECTORY_VERSION,
+            Some(_) => WAL_DIR_VERSION,
+            None => WITH_WAL_VERSION,
+        };
         let mut text = format!(
             "version={version}\ncluster.id={}\nnode.id={}\ndirectory.id={directory}\nshards={}\nwal.switch={}\n",
             self.cluster_id.as_deref().unwrap_or_default(),
@@ -222,6 +239,9 @@ impl Identity {
         );
         if let Some(directory) = &self.wal_dir {
             let _ = writeln!(text, "wal.dir={}", directory.display());
+        }
+        if self.uses_store {
+            text.push_str("store=1\n");
         }
         let checksum = crc32c::crc32c(text.as_bytes());
         let _ = writeln!(text, "checksum={checksum:08x}");
@@ -266,6 +286,7 @@ impl Identity {
             shards,
             wal_switch,
             wal_dir,
+            uses_store: fields.contains_key("store"),
         })
     }
 }
@@ -351,8 +372,8 @@ mod tests {
         let error = sample().check_cluster(Path::new(DATA), "other").unwrap_err();
         assert!(matches!(error, IdentityError::OtherCluster { .. }));
         assert!(sample().check_cluster(Path::new(DATA), "MkU3OEVBNTcwNTJENDM2Qg").is_ok());
-        disk.plant(&identity_path(Path::new(DATA)), b"version=3\nnew.things=1\n".to_vec());
-        assert!(matches!(load(&disk), Err(IdentityError::NewerVersion { version: 3, .. })));
+        disk.plant(&identity_path(Path::new(DATA)), b"version=4\nnew.things=1\n".to_vec());
+        assert!(matches!(load(&disk), Err(IdentityError::NewerVersion { version: 4, .. })));
     }
 
     #[test]

@@ -60,4 +60,4 @@ pub(crate) mod test_batch;
 pub mod tiered;
 pub mod write_cache;
 
-pub use chronik_wal_format::{batch, compress, planted, records, types};
+pub use chronik_wal_format::{batch, compress, planted, records, store_settings, types};

@@ -16,4 +16,5 @@ pub mod compress;
 pub mod layout;
 pub mod planted;
 pub mod records;
+pub mod store_settings;
 pub mod types;

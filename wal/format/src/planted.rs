@@ -149,6 +149,20 @@ pub enum Bug {
     BlockUnchecked,
     /// A replica deletes segments without having seen their objects in the store.
     DroppedUnseen,
+    /// A node uploads although it has not found its cluster's identity object in the store.
+    UploadsToAnyStore,
+    /// The tombstone of a deleted topic is dropped although its objects could not be deleted.
+    TombstoneDropped,
+    /// A restore takes the newest object although an object before it has not arrived.
+    RestoreTrustsNewest,
+    /// An object that is newer than the list counts as an orphan.
+    OrphanAboveList,
+    /// The objects of a run whose footer cannot be read count as orphans.
+    UnreadableIsOrphan,
+    /// Compaction removes a tombstone before it is in the partition's backup.
+    TombstoneNotBackedUp,
+    /// The previous backup of a compacted partition is deleted before the new one has caught up.
+    BackupSweptEarly,
 }
 
 #[cfg(debug_assertions)]

@@ -15,7 +15,7 @@ use super::wire::{FormatError, get_all, get_level, get_offset, put_all};
 use crate::epochs::EpochStart;
 use crate::types::{KafkaOffset, LeaderEpoch, RaftIndex};
 
-const LEVEL: u8 = 2;
+pub(super) const LEVEL: u8 = 2;
 
 /// The tiered state of a partition after the entry at `index`.
 #[derive(Clone, Debug, PartialEq, Eq)]

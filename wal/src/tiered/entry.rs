@@ -37,8 +37,8 @@ pub enum TieredChange {
     },
     /// Replicas may delete their segments below this offset. Ignored if it is above the tiered end.
     LocalStart(KafkaOffset),
-    /// Tiered storage was disabled. The log start moves to the local start, and all objects up to this id
-    /// become garbage.
+    /// Tiered storage was disabled, or the backup of a compacted partition begins again. The log start
+    /// moves to the local start, and all objects up to this id become garbage.
     Clear(ObjectId),
 }
 

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! object:  batches, as in a `.log` file │ footer
-//! footer:  level u8 = 1 │ own row │ log start i64 │ blocks │ aborted transactions │ earlier rows │ CRC-32C u32
+//! footer:  level u8 = 1 │ own row │ log start i64 │ blocks │ aborted transactions │ earlier rows │ trailer
+//! trailer: footer bytes u32 │ CRC-32C u32
 //! block:   next offset i64 │ bytes u32 │ max timestamp i64 │ CRC-32C u32
 //! aborted: producer id i64 │ first offset i64 │ marker offset i64
 //! ```
@@ -19,13 +20,13 @@ use bytes::{Buf, BufMut, Bytes};
 use super::key::{ObjectId, ObjectKey};
 use super::list::ObjectList;
 use super::row::Row;
-use super::wire::{FormatError, get_all, get_level, get_offset, put_all, require};
+use super::wire::{FormatError, get_all, get_level, get_offset, put_all, require, strip_checksum};
 use crate::batch::{NO_TIMESTAMP, batches};
 use crate::planted::{Bug, is_planted};
 use crate::producer_state::AbortedTransaction;
 use crate::types::KafkaOffset;
 
-const LEVEL: u8 = 1;
+pub(super) const LEVEL: u8 = 1;
 const CRC_BYTES: usize = 4;
 
 /// A range of whole batches within an object.
@@ -139,8 +140,16 @@ impl Footer {
             out.put_i64_le(aborted.last_offset.0);
         });
         put_all(&mut out, &self.earlier, Row::encode);
+        out.put_u32_le(self.row.footer_bytes);
         out.put_u32_le(crc32c::crc32c(&out));
         out
+    }
+
+    /// Returns the size of the footer, given the last 8 or more bytes of an object. The size is not verified.
+    #[must_use]
+    pub fn size_at_end(end: &[u8]) -> Option<u32> {
+        let (rest, _) = end.split_last_chunk::<CRC_BYTES>()?;
+        rest.last_chunk().map(|size| u32::from_le_bytes(*size))
     }
 
     /// Decodes the footer of the object with this key.
@@ -148,11 +157,7 @@ impl Footer {
     /// # Errors
     /// If the bytes are corrupt, have a newer format level, or belong to another object.
     pub fn decode(data: &[u8], key: &ObjectKey) -> Result<Self, FormatError> {
-        let (mut bytes, crc) = data.split_last_chunk::<CRC_BYTES>().ok_or(FormatError::Truncated)?;
-        if crc32c::crc32c(bytes) != u32::from_le_bytes(*crc) {
-            return Err(FormatError::Checksum);
-        }
-        let bytes = &mut bytes;
+        let bytes = &mut strip_checksum(data)?;
         get_level(bytes, LEVEL)?;
         let row = Row::decode(bytes)?;
         require(row.key == *key && row.level == 0, "key: this is another object")?;
@@ -166,6 +171,7 @@ impl Footer {
             })?,
             earlier: Row::decode_all(bytes, row.from)?,
         };
+        require(bytes.try_get_u32_le()? as usize == data.len(), "footer size")?;
         let all = 0..footer.blocks.len();
         let covers_object = footer.blocks.last().is_some_and(|last| last.next == row.next())
             && all.clone().all(|block| !footer.offsets_of(block).is_empty())

@@ -5,7 +5,7 @@
 //! <topic id>/<partition>/<from>-<next>-<term>-<number>    records with the offsets from..next
 //! <topic id>/<partition>/start-<offset>                   empty; objects below the offset may be deleted
 //! ```
-//! Offsets have 20 digits, so names sort by offset. Paths are relative to the cluster's prefix in the store.
+//! Offsets have 20 digits, so names sort by offset. These paths are within a cluster's directory.
 
 use std::fmt;
 
@@ -16,6 +16,12 @@ use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, Term};
 
 const START_MARKER: &str = "start-";
+
+/// Parses the name of a start marker.
+pub(super) fn parse_start_marker(name: &str) -> Option<KafkaOffset> {
+    let digits = name.strip_prefix(START_MARKER).filter(|digits| digits.len() == 20)?;
+    i64::try_from(digits.parse::<u64>().ok()?).ok().map(KafkaOffset)
+}
 
 /// Identifies an object within its partition. Later objects have higher ids. The default is below all ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,7 +108,7 @@ impl Directory {
 
 impl fmt::Display for Directory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}/{}", u128::from_be_bytes(self.topic_id), self.partition)
+        write!(f, "{}/{}", super::layout::topic(self.topic_id), self.partition)
     }
 }
 
@@ -120,8 +126,8 @@ impl Garbage {
     /// Returns whether the object with this name may be deleted. An unknown name is never garbage.
     #[must_use]
     pub fn includes(&self, name: &str) -> bool {
-        if let Some(digits) = name.strip_prefix(START_MARKER).filter(|digits| digits.len() == 20) {
-            return digits.parse::<u64>().is_ok_and(|offset| offset < self.log_start.0.unsigned_abs());
+        if let Some(offset) = parse_start_marker(name) {
+            return offset < self.log_start;
         }
         ObjectKey::parse(name).is_some_and(|key| {
             key.next <= self.log_start

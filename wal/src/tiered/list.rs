@@ -24,11 +24,48 @@ pub struct ObjectList {
     local_start: KafkaOffset,
     last: ObjectId,
     cleared: ObjectId,
+    cleared_end: KafkaOffset,
+    replay_end: KafkaOffset,
+    start_bytes: u64,
     total_bytes: u64,
     metadata_index: RaftIndex,
 }
 
 impl ObjectList {
+    /// Creates the list of a restored partition. `row` covers its objects, whose batches have `bytes` bytes.
+    /// If `is_replayed` is set, the partition's log begins at `log_start`, and otherwise after the objects.
+    #[must_use]
+    pub fn restored(row: Row, bytes: u64, log_start: KafkaOffset, is_replayed: bool) -> Self {
+        Self {
+            rows: vec![row],
+            end: row.next(),
+            local_start: if is_replayed { log_start } else { row.next() },
+            last: row.key.id,
+            replay_end: if is_replayed { row.next() } else { KafkaOffset(0) },
+            start_bytes: row.total_bytes.saturating_sub(bytes),
+            total_bytes: row.total_bytes,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the offset up to which the leader copies records from the objects to the log, after a restore.
+    #[must_use]
+    pub fn replay_end(&self) -> KafkaOffset {
+        self.replay_end
+    }
+
+    /// Returns whether the list reaches as far as every list that was cleared before it.
+    #[must_use]
+    pub fn replaces_cleared(&self) -> bool {
+        self.end >= self.cleared_end
+    }
+
+    /// Returns the bytes of batches in all rows, including a first row's objects below the log start.
+    #[must_use]
+    pub fn listed_bytes(&self) -> u64 {
+        self.total_bytes.saturating_sub(self.start_bytes)
+    }
+
     /// Returns the rows, oldest first. The first may begin below the log start.
     #[must_use]
     pub fn rows(&self) -> &[Row] {
@@ -79,7 +116,8 @@ impl ObjectList {
 
     /// Applies a committed log start offset. If it is beyond the tiered end, the next object begins there.
     pub fn trim(&mut self, log_start: KafkaOffset) {
-        self.rows.drain(..self.rows.partition_point(|row| row.next() <= log_start));
+        let expired = self.rows.drain(..self.rows.partition_point(|row| row.next() <= log_start)).next_back();
+        self.start_bytes = expired.map_or(self.start_bytes, |row| row.total_bytes);
         self.end = self.end.max(log_start);
         self.local_start = self.local_start.max(log_start);
     }
@@ -104,6 +142,7 @@ impl ObjectList {
             }
             TieredChange::Clear(id) if is_current && id > self.last.max(self.cleared) => {
                 self.rows.clear();
+                (self.cleared_end, self.start_bytes) = (self.cleared_end.max(self.end), self.total_bytes);
                 (self.end, self.cleared) = (self.local_start, id);
             }
             TieredChange::LocalStart(_) | TieredChange::Clear(_) => return false,
@@ -124,12 +163,32 @@ impl ObjectList {
         self.rows.push(newest);
     }
 
+    /// Encodes the list.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.encode(&mut out);
+        out
+    }
+
+    /// Decodes what [`Self::to_bytes`] wrote. Returns `None` for no bytes.
+    ///
+    /// # Errors
+    /// If the bytes are not a valid list.
+    pub fn from_bytes(mut bytes: &[u8]) -> Result<Option<Self>, FormatError> {
+        let list = (!bytes.is_empty()).then(|| Self::decode(&mut bytes)).transpose()?;
+        require(bytes.is_empty(), "list length").map(|()| list)
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_i64_le(self.end.0);
         put_all(out, &self.rows, Row::encode);
         out.put_i64_le(self.local_start.0);
         self.last.encode(out);
         self.cleared.encode(out);
+        out.put_i64_le(self.cleared_end.0);
+        out.put_i64_le(self.replay_end.0);
+        out.put_u64_le(self.start_bytes);
         out.put_u64_le(self.total_bytes);
         out.put_u64_le(self.metadata_index.0);
     }
@@ -142,6 +201,9 @@ impl ObjectList {
             local_start: get_offset(bytes)?,
             last: ObjectId::decode(bytes)?,
             cleared: ObjectId::decode(bytes)?,
+            cleared_end: get_offset(bytes)?,
+            replay_end: get_offset(bytes)?,
+            start_bytes: get_size(bytes)?,
             total_bytes: get_size(bytes)?,
             metadata_index: RaftIndex(bytes.try_get_u64_le()?),
         };

@@ -8,12 +8,16 @@
 //!     │ store only │   both   │  disks only  │
 //! ```
 //! # Files, in reading order
-//! 1. `key`: the names of objects, and which of them may be deleted.
+//! 1. `layout`: the paths in a store. `key`: the names of objects, and which of them may be deleted.
 //! 2. `row`: the description of one object, or of a run of consecutive objects.
 //! 3. `footer`: the layout of an object.
 //! 4. `entry`: the Raft entries that change a partition's list. `list`: the list itself.
 //! 5. `checkpoint`: the list as it is stored in the Raft group's state and in Raft snapshots.
 //! 6. `store`: requests to the object store.
+//! 7. `backup`: the copies of the cluster metadata and of committed offsets.
+//! 8. `listing`: the contents of a partition's directory. `audit` compares them with the list, and `restore`
+//!    finds the records that a lost cluster has left there.
+//! 9. `replay`: the batches with which a restored compacted partition is filled.
 //!
 //! All numbers are little-endian.
 //!
@@ -23,22 +27,43 @@
 //! - A key is only ever written with the same bytes, so no conditional PUT is needed.
 //! - Every count is checked against the remaining bytes before anything is allocated.
 
+mod audit;
+mod backup;
 mod checkpoint;
 mod entry;
 mod footer;
 mod key;
+pub mod layout;
 mod list;
+mod listing;
+mod replay;
+mod restore;
 mod row;
 mod store;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+pub use audit::Audit;
+pub use backup::Backup;
 pub use checkpoint::Checkpoint;
 pub use entry::{TieredChange, TieredEntry};
 pub use footer::{Block, Footer, ObjectBuilder};
 pub use key::{Directory, Garbage, ObjectId, ObjectKey};
 pub use list::ObjectList;
+pub use listing::{Listing, ReadFooter};
+pub use replay::batches_to_replay;
+pub use restore::RestorePoint;
 pub use row::Row;
-pub use store::{StoreError, StoreRequest, StoreResponse};
+pub use store::{Selection, Selector, StoreError, StoreRequest, StoreResponse};
 pub use wire::FormatError;
+
+/// Maximum number of objects per partition that are uploading or waiting for their entry to be applied.
+pub const IN_FLIGHT_MAX: usize = 4;
+
+/// The format levels of this module, named as in `core/docs/upgrade.md`.
+pub(crate) const FORMAT_LEVELS: [(&str, u32); 3] = [
+    ("partition state", checkpoint::LEVEL as u32),
+    ("store object", footer::LEVEL as u32),
+    ("store backup", backup::LEVEL as u32),
+];

@@ -34,6 +34,12 @@ pub(super) fn require(holds: bool, field: &'static str) -> Result<(), FormatErro
     if holds { Ok(()) } else { Err(FormatError::Invalid(field)) }
 }
 
+/// Verifies the CRC-32C that ends `data`, and returns the bytes before it.
+pub(super) fn strip_checksum(data: &[u8]) -> Result<&[u8], FormatError> {
+    let (bytes, crc) = data.split_last_chunk().ok_or(FormatError::Truncated)?;
+    if crc32c::crc32c(bytes) == u32::from_le_bytes(*crc) { Ok(bytes) } else { Err(FormatError::Checksum) }
+}
+
 pub(super) fn get_level(bytes: &mut &[u8], supported: u8) -> Result<(), FormatError> {
     let level = bytes.try_get_u8()?;
     if level == supported { Ok(()) } else { Err(FormatError::Level(level)) }

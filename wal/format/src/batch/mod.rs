@@ -29,7 +29,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 pub use error::{BatchError, RecordError};
 pub use produce::{
-    ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_open, stamp_log_append_time,
+    ProduceLimits, RECORD_ERRORS_MAX, assign, check_crc, must_open, remove_producer, stamp_log_append_time,
     store_max_timestamp, validate_produced, validate_trusting_header,
 };
 pub use produce::{leave_transaction, store_crc};

@@ -289,6 +289,19 @@ pub fn assign(batch: &mut [u8], base_offset: KafkaOffset, leader_epoch: LeaderEp
     header.leader_epoch.set(leader_epoch.0);
 }
 
+/// Makes a batch non-idempotent and non-transactional, and recomputes the CRC.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn remove_producer(batch: &mut [u8]) {
+    let header = header_mut(batch);
+    header.attributes.set(header.attributes.get() & !super::TRANSACTIONAL_BIT);
+    header.producer_id.set(super::NO_PRODUCER_ID);
+    header.producer_epoch.set(-1);
+    header.base_sequence.set(super::NO_SEQUENCE);
+    store_crc(batch);
+}
+
 /// Converts a batch to LogAppendTime: sets attribute bit 3, stores `wall_ms` as the max timestamp and
 /// recomputes the CRC.
 ///

@@ -1,5 +1,8 @@
 //! Tests of the formats of tiered storage.
 
+mod directory;
+mod replay;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -182,6 +185,43 @@ fn entries_and_checkpoints_survive_encoding() {
     assert_eq!(Checkpoint::split(&data), Ok((Some(checkpoint(list)), &b"\x01producers"[..])));
     assert_eq!(Checkpoint::split(b"\x01producers"), Ok((None, &b"\x01producers"[..])));
     assert_eq!(Checkpoint::split(b"\x03newer"), Err(FormatError::Level(3)));
+}
+
+#[test]
+fn a_backup_survives_encoding_and_detects_every_changed_byte() {
+    let backup = Backup { wall_ms: 99, parts: vec!["key".into(), Bytes::new()] };
+    let data = backup.encode();
+    assert_eq!(Backup::decode(&data), Ok(backup));
+    for position in 0..data.len() {
+        let mut changed = data.to_vec();
+        changed[position] ^= 0x10;
+        assert!(Backup::decode(&changed.into()).is_err() && Backup::decode(&data.slice(..position)).is_err());
+    }
+}
+
+#[test]
+fn the_newest_backups_are_kept_in_whichever_order_they_are_listed() {
+    let names = [9, 11, 2, 10, 1].map(|number| layout::backup(id(number)));
+    let mut selector = Selector::new(Selection::AllButLast(3));
+    let deleted: Vec<_> = names.iter().filter_map(|name| selector.next(name)).collect();
+    assert_eq!(deleted, [2, 1].map(|number| layout::backup(id(number))));
+}
+
+/// A difference is a new format, which needs a new level.
+#[test]
+fn the_formats_have_their_golden_bytes() {
+    let (list, _) = list_of(4, 3);
+    let (entry, object) = next_object(&list, 5, 3);
+    let encoded = [
+        ("footer", object[2].clone()),
+        ("object-entry", entry.encode()),
+        ("local-start-entry", change(TieredChange::LocalStart(KafkaOffset(8))).encode()),
+        ("clear-entry", change(TieredChange::Clear(id(2))).encode()),
+        ("checkpoint", checkpoint(list).encode_before(&[])),
+        ("backup", Backup { wall_ms: 99, parts: vec!["key".into()] }.encode()),
+    ];
+    let lines = encoded.map(|(name, bytes)| format!("{name} {bytes:x}\n")).concat();
+    assert!(lines == include_str!("golden.txt"), "the encodings are now:\n{lines}");
 }
 
 proptest! {

@@ -1,0 +1,173 @@
+//! Executes single requests, and turns their errors into short messages without secrets. Runs on the store's
+//! threads.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use chronik_wal::tiered::{Selection, Selector, StoreError, StoreRequest, StoreResponse};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::path::Path;
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutPayload};
+use tokio::sync::OnceCell;
+
+/// Maximum number of objects in one bulk deletion.
+const DELETIONS_MAX: usize = 1_000;
+
+/// Maximum length of an error message, in characters.
+const MESSAGE_CHARS_MAX: usize = 400;
+
+/// A connection to a store.
+pub(crate) struct Client {
+    store: Arc<dyn ObjectStore>,
+    prefix: Path,
+    /// The store's path if it is a directory, and whether it has been created.
+    directory: Option<(PathBuf, OnceCell<()>)>,
+    secrets: Vec<String>,
+}
+
+impl Client {
+    pub(crate) fn new(
+        store: Arc<dyn ObjectStore>,
+        prefix: Path,
+        directory: Option<PathBuf>,
+        secrets: Vec<String>,
+    ) -> Self {
+        Self { store, prefix, directory: directory.map(|path| (path, OnceCell::new())), secrets }
+    }
+
+    fn path(&self, relative: &str) -> Path {
+        self.prefix.parts().chain(Path::from(relative).parts()).collect()
+    }
+
+    pub(crate) async fn execute(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
+        let is_write = matches!(request, StoreRequest::Put(..) | StoreRequest::Sweep(..));
+        let result = match request {
+            StoreRequest::Put(path, body) => {
+                self.create_directory().await;
+                self.store
+                    .put(&self.path(&path), PutPayload::from_iter(body))
+                    .await
+                    .map(|_| StoreResponse::Done)
+            }
+            StoreRequest::Get(path, range) => {
+                self.store.get_range(&self.path(&path), range).await.map(StoreResponse::Data)
+            }
+            StoreRequest::Head(path) => {
+                self.store.head(&self.path(&path)).await.map(|found| StoreResponse::Size(found.size))
+            }
+            StoreRequest::Delete(path) => {
+                self.delete(vec![self.path(&path)]).await.map(|()| StoreResponse::Done)
+            }
+            StoreRequest::Sweep(directory, selection) => {
+                self.sweep(&directory, selection).await.map(|()| StoreResponse::Done)
+            }
+        };
+        result.map_err(|error| self.describe(&error, is_write))
+    }
+
+    /// Returns the name, relative to `directory`, and the size of each object below it.
+    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        let directory = self.path(directory);
+        let listed = self
+            .store
+            .list(Some(&directory))
+            .map_ok(|found| (name_in(&directory, &found.location), found.size));
+        listed.try_collect().await.map_err(|error| self.describe(&error, true))
+    }
+
+    /// Returns the names of the directories in `directory`.
+    pub(crate) async fn directories(&self, directory: &str) -> Result<Vec<String>, StoreError> {
+        let directory = self.path(directory);
+        let listed = self
+            .store
+            .list_with_delimiter(Some(&directory))
+            .await
+            .map_err(|error| self.describe(&error, true))?;
+        Ok(listed.common_prefixes.iter().map(|path| name_in(&directory, path)).collect())
+    }
+
+    /// Creates the store's directory for its owner only, because backups contain password verifiers.
+    async fn create_directory(&self) {
+        let Some((path, created)) = &self.directory else { return };
+        let create = || {
+            let path = path.clone();
+            // If this fails, so does the write that follows, with the better message.
+            async {
+                drop(
+                    tokio::task::spawn_blocking(|| {
+                        DirBuilder::new().recursive(true).mode(0o700).create(path)
+                    })
+                    .await,
+                )
+            }
+        };
+        created.get_or_init(create).await;
+    }
+
+    async fn sweep(&self, directory: &str, selection: Selection) -> Result<(), Error> {
+        let (mut selector, mut selected, path) = (Selector::new(selection), Vec::new(), self.path(directory));
+        let mut listed = self.store.list(Some(&path));
+        while let Some(found) = listed.try_next().await? {
+            let name = selector.next(&name_in(&path, &found.location));
+            // The name is already encoded, unlike those that `Self::path` takes.
+            selected.extend(name.map(|name| Path::parse(format!("{path}/{name}"))).transpose()?);
+            if selected.len() == DELETIONS_MAX {
+                self.delete(std::mem::take(&mut selected)).await?;
+            }
+        }
+        self.delete(selected).await
+    }
+
+    async fn delete(&self, paths: Vec<Path>) -> Result<(), Error> {
+        let mut results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(_) | Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Converts an error. `needs_no_object` is set for requests that can only miss the bucket.
+    fn describe(&self, error: &Error, needs_no_object: bool) -> StoreError {
+        let mut text = error.to_string();
+        let mut source = std::error::Error::source(error);
+        while let Some(cause) = source {
+            let detail = cause.to_string();
+            if !text.contains(&detail) {
+                text = format!("{text}: {detail}");
+            }
+            source = cause.source();
+        }
+        let summary = match error {
+            Error::NotFound { .. } if !needs_no_object => return StoreError::NotFound,
+            Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
+                "access is denied; check store.credentials: "
+            }
+            _ if text.contains("NoSuchBucket") || matches!(error, Error::NotFound { .. }) => {
+                "the bucket does not exist; create it, or check store.url: "
+            }
+            _ => "",
+        };
+        let text =
+            self.secrets.iter().fold(without_xml(&text), |text, secret| text.replace(secret, "[hidden]"));
+        StoreError::Failed(
+            summary.chars().chain(text.chars().filter(|c| !c.is_control())).take(MESSAGE_CHARS_MAX).collect(),
+        )
+    }
+}
+
+fn name_in(directory: &Path, path: &Path) -> String {
+    path.as_ref().strip_prefix(directory.as_ref()).unwrap_or(path.as_ref()).trim_start_matches('/').to_owned()
+}
+
+/// Replaces the XML body in an error with its code. The rest of the body may repeat the request's headers,
+/// which hold the session token.
+fn without_xml(text: &str) -> String {
+    let Some((before, body)) = text.split_once('<') else { return text.to_owned() };
+    let code = body.split_once("Code>").and_then(|(_, rest)| rest.split_once('<'));
+    format!("{before}{}", code.map_or("", |(code, _)| code))
+}

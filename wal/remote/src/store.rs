@@ -1,0 +1,162 @@
+//! The threads on which requests run, and the limits on their number and duration.
+//!
+//! Reads and writes have separate queues, so that a backlog of uploads cannot delay consumers. The callers
+//! bound the number of waiting requests, by their memory budgets.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::StoreSettings;
+use crate::connect::{OpenError, connect};
+use crate::operations::Client;
+
+const READS_MAX: usize = 64;
+const WRITES_MAX: usize = 16;
+
+/// Maximum number of requests that run at once, and so of open sockets or files.
+pub const CONNECTIONS_MAX: usize = READS_MAX + WRITES_MAX;
+
+/// Maximum number of threads for a directory's blocking file operations.
+const BLOCKING_THREADS_MAX: usize = 16;
+
+/// The time for any request, and the rate at which its bytes add to that time.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const BYTES_PER_S_MIN: u64 = 256 << 10;
+
+/// The time for a request that lists a directory. A sweep that times out keeps its progress.
+const LIST_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Time for which a failed request keeps its place. This limits the request rate while a store rejects them.
+const FAILURE_PAUSE: Duration = Duration::from_millis(200);
+
+/// Interval at which a result is offered again to a caller whose mailbox is full.
+const DELIVERY_PAUSE: Duration = Duration::from_millis(1);
+
+struct Shared {
+    client: Client,
+    reads: Semaphore,
+    writes: Semaphore,
+}
+
+/// An open store. Dropping it abandons the requests in flight.
+pub struct Store {
+    shared: Arc<Shared>,
+    url: String,
+    runtime: Option<Runtime>,
+}
+
+impl Store {
+    /// Starts `threads` threads for a store. Sends no request, so it succeeds while the store is down.
+    ///
+    /// # Errors
+    /// If the settings or the credentials are invalid.
+    pub fn open(settings: &StoreSettings, threads: usize) -> Result<Self, OpenError> {
+        let url = settings.url.to_string();
+        let fail = |why: String| OpenError { url: url.clone(), why };
+        let client = connect(settings).map_err(fail)?;
+        let mut builder = Builder::new_multi_thread();
+        builder
+            .worker_threads(threads)
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .thread_name("store")
+            .enable_all();
+        let runtime = builder.build().map_err(|error| fail(error.to_string()))?;
+        let shared = Shared { client, reads: Semaphore::new(READS_MAX), writes: Semaphore::new(WRITES_MAX) };
+        Ok(Self { shared: Arc::new(shared), url, runtime: Some(runtime) })
+    }
+
+    /// Returns the store's URL.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self.runtime.as_ref().expect("only `drop` takes the runtime")
+    }
+
+    /// Starts a request, and returns at once. A store thread passes the result through `wrap`, and calls
+    /// `deliver` until that no longer gives it back.
+    pub fn submit<T: Send + 'static>(
+        &self,
+        request: StoreRequest,
+        wrap: impl FnOnce(Result<StoreResponse, StoreError>) -> T + Send + 'static,
+        deliver: impl Fn(T) -> Option<T> + Send + 'static,
+    ) {
+        let shared = self.shared.clone();
+        self.runtime().spawn(async move {
+            let mut result = wrap(shared.run(request).await);
+            while let Some(back) = deliver(result) {
+                result = back;
+                sleep(DELIVERY_PAUSE).await;
+            }
+        });
+    }
+
+    /// Executes a request, and blocks until it has ended.
+    ///
+    /// # Errors
+    /// If the request fails or times out.
+    pub fn execute(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
+        self.runtime().block_on(self.shared.run(request))
+    }
+
+    /// Returns the name, relative to `directory`, and the size of every object below it. Blocks.
+    ///
+    /// # Errors
+    /// If the request fails or times out.
+    pub fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        self.runtime().block_on(within(LIST_TIMEOUT, self.shared.client.list(directory)))
+    }
+
+    /// Returns the names of the directories in `directory`. Blocks.
+    ///
+    /// # Errors
+    /// If the request fails or times out.
+    pub fn directories(&self, directory: &str) -> Result<Vec<String>, StoreError> {
+        self.runtime().block_on(within(REQUEST_TIMEOUT, self.shared.client.directories(directory)))
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        // A thread may be stuck in a file system that does not respond.
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+impl Shared {
+    async fn run(&self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
+        let for_bytes = |bytes: u64| REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
+        let (queue, limit) = match &request {
+            StoreRequest::Get(_, range) => (&self.reads, for_bytes(range.end.saturating_sub(range.start))),
+            StoreRequest::Head(_) => (&self.reads, REQUEST_TIMEOUT),
+            StoreRequest::Put(_, body) => {
+                (&self.writes, for_bytes(body.iter().map(|part| part.len() as u64).sum()))
+            }
+            StoreRequest::Delete(_) => (&self.writes, REQUEST_TIMEOUT),
+            StoreRequest::Sweep(..) => (&self.writes, LIST_TIMEOUT),
+        };
+        // Clients wait for reads, so those must fail in time even while all places are taken.
+        let wait = if std::ptr::eq(queue, &self.reads) { REQUEST_TIMEOUT } else { LIST_TIMEOUT };
+        let _place = within(wait, async { Ok(queue.acquire().await) }).await?;
+        let result = within(limit, Box::pin(self.client.execute(request))).await;
+        if matches!(result, Err(StoreError::Failed(_))) {
+            sleep(FAILURE_PAUSE).await;
+        }
+        result
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    let late = |_| StoreError::Failed(format!("no complete response within {} s", limit.as_secs()));
+    timeout(limit, work).await.map_err(late)?
+}

@@ -1,0 +1,90 @@
+//! Converts the batches of a compacted partition's backup into the batches of the restored log. Pure.
+//!
+//! Records keep their offsets. The producers of the lost cluster are gone, so batches lose their producer id.
+//! Aborted records and transaction markers become empty batches, as compaction would leave them.
+//!
+//! Invariant: the result covers the requested offsets exactly, without gaps.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::batch::{self, BatchError, BatchInfo, batches, removed};
+use crate::compress::DecompressCaps;
+use crate::producer_state::AbortedTransaction;
+use crate::records::{BatchBuilder, Records};
+use crate::types::{KafkaOffset, LeaderEpoch};
+
+/// Returns the batches that append `offsets` to the log. `data` has the backup's batches with these offsets,
+/// and `aborted` has the aborted transactions that overlap them.
+///
+/// # Errors
+/// If a batch is invalid.
+pub fn batches_to_replay(
+    data: &[u8],
+    offsets: Range<KafkaOffset>,
+    aborted: &[AbortedTransaction],
+    epoch: LeaderEpoch,
+) -> Result<Vec<Bytes>, BatchError> {
+    let by_producer: BTreeMap<_, _> =
+        aborted.iter().map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
+    let is_aborted = |info: &BatchInfo| {
+        let mut begun =
+            by_producer.range((info.producer_id, KafkaOffset(0))..=(info.producer_id, info.base_offset));
+        info.is_transactional() && begun.next_back().is_some_and(|(_, marker)| *marker > info.base_offset)
+    };
+    let mut log = Log { batches: Vec::new(), next: offsets.start, epoch };
+    for found in batches(data) {
+        let (info, batch) = found?;
+        if info.is_control() || info.is_without_records() || is_aborted(&info) {
+            continue;
+        }
+        if info.base_offset < log.next {
+            log.push_records(batch)?;
+        } else {
+            let mut copy = batch.to_vec();
+            batch::remove_producer(&mut copy);
+            log.push(copy, info.base_offset..info.next_offset());
+        }
+    }
+    log.skip_to(offsets.end);
+    Ok(log.batches)
+}
+
+struct Log {
+    batches: Vec<Bytes>,
+    next: KafkaOffset,
+    epoch: LeaderEpoch,
+}
+
+impl Log {
+    fn skip_to(&mut self, offset: KafkaOffset) {
+        while self.next < offset {
+            let end = offset.min(self.next.plus(i32::MAX.into()));
+            self.batches.push(removed::in_place_of(self.next, end, self.epoch));
+            self.next = end;
+        }
+    }
+
+    fn push(&mut self, mut batch: Vec<u8>, offsets: Range<KafkaOffset>) {
+        self.skip_to(offsets.start);
+        batch::assign(&mut batch, offsets.start, self.epoch);
+        self.batches.push(batch.into());
+        self.next = offsets.end;
+    }
+
+    /// Appends, one by one, the remaining records of a batch within which the log begins.
+    fn push_records(&mut self, batch: &[u8]) -> Result<(), BatchError> {
+        for record in &Records::open(batch, &DecompressCaps::default())? {
+            let record = record?;
+            if record.offset >= self.next {
+                let headers: Vec<_> = record.headers.collect();
+                let mut builder = BatchBuilder::new();
+                builder.push_with_headers(record.timestamp, record.key, record.value, &headers);
+                self.push(builder.build()?.into(), record.offset..record.offset.plus(1));
+            }
+        }
+        Ok(())
+    }
+}
