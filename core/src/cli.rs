@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::{Parser, Subcommand};
 
-use crate::config::cli::{ClusterArgs, LogCommand, StartArgs};
+use crate::config::cli::{ClusterArgs, LogCommand, StartArgs, StoreArgs};
 use crate::console::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
 use crate::security_command::args::{AclArgs, SecurityCommand, UserArgs};
 
@@ -55,6 +55,8 @@ pub enum Command {
     /// Exit status: 0 on success or if the cluster is healthy; 1 on failure or if it is unhealthy; 2 if the
     /// command line is invalid; 3 if no node is reachable.
     Cluster(ClusterArgs),
+    /// Check the object store of tiered storage.
+    Store(StoreArgs),
     /// Generate the files needed to start a secured cluster.
     #[command(subcommand)]
     Security(SecurityCommand),

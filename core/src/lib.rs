@@ -35,6 +35,7 @@
 //! # Modules, from top to bottom
 //! A module imports only from lower layers (`core/tests/layers.rs`).
 //! 1. [`cli`]: the command line. [`cluster_command`]: the `cluster` commands, including offline recovery.
+//!    [`store_command`]: the commands that read the object store.
 //! 2. [`node`]: startup, recovery, shutdown.
 //! 3. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
 //!    `dispatch.rs`. `admin`: the HTTP endpoint. [`security`]: authentication and authorization.
@@ -63,6 +64,7 @@ pub(crate) mod handlers;
 pub mod node;
 pub(crate) mod runtime;
 pub mod security;
+pub mod store_command;
 
 pub use chronik_core_cli::console;
 pub use chronik_core_cli::security_command;

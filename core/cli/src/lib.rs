@@ -3,6 +3,7 @@
 //! - [`console`]: `topic`, `produce`, `consume` and `group`.
 //! - [`security_command`]: `security`, `user` and `acl`.
 //! - [`cluster_command`]: `cluster`, and the output and exit codes that all commands share.
+//! - [`store_view`]: what the nodes report about tiered storage.
 //!
 //! They run on the main thread and reach the cluster only through `chronik-net-client`, so they can do nothing
 //! that the user's ACLs do not allow. Only tests use the broker's code.
@@ -10,3 +11,4 @@
 pub mod cluster_command;
 pub mod console;
 pub mod security_command;
+pub mod store_view;

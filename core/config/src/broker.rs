@@ -83,6 +83,11 @@ pub struct BrokerConfig {
     pub log_cleaner_backoff_ms: i64,
     pub log_cleaner_dedupe_buffer_size: i64,
     pub log_cleaner_io_max_bytes_per_second: f64,
+    pub follower_fetch_last_tiered_offset_enable: bool,
+    pub remote_fetch_max_wait_ms: i32,
+    pub remote_list_offsets_request_timeout_ms: i64,
+    pub remote_log_manager_copy_max_bytes_per_second: Option<u64>,
+    pub remote_log_manager_fetch_max_bytes_per_second: Option<u64>,
 }
 
 impl BrokerConfig {
@@ -156,6 +161,15 @@ impl BrokerConfig {
                 .is_some_and(|class| class.ends_with("RackAwareReplicaSelector")),
             auto_leader_rebalance_enable: boolean("auto.leader.rebalance.enable"),
             leader_imbalance_check_interval_seconds: long("leader.imbalance.check.interval.seconds"),
+            follower_fetch_last_tiered_offset_enable: boolean("follower.fetch.last.tiered.offset.enable"),
+            remote_fetch_max_wait_ms: int("remote.fetch.max.wait.ms"),
+            remote_list_offsets_request_timeout_ms: long("remote.list.offsets.request.timeout.ms"),
+            remote_log_manager_copy_max_bytes_per_second: rate(
+                "remote.log.manager.copy.max.bytes.per.second",
+            ),
+            remote_log_manager_fetch_max_bytes_per_second: rate(
+                "remote.log.manager.fetch.max.bytes.per.second",
+            ),
             log_cleaner_enable: boolean("log.cleaner.enable"),
             log_cleaner_backoff_ms: long("log.cleaner.backoff.ms"),
             log_cleaner_dedupe_buffer_size: long("log.cleaner.dedupe.buffer.size"),

@@ -1,4 +1,4 @@
-//! The flags of `start`, `cluster` and `log`.
+//! The flags of `start`, `cluster`, `store` and `log`.
 //!
 //! Every key of the node file is also a flag here and a `CHRONIK_*` variable; `server::resolve` merges the
 //! three sources. Values remain strings until they are merged, so that all sources are validated by the same
@@ -91,6 +91,80 @@ pub enum ClusterCommand {
     /// Turn one stopped node into a single-node cluster, using only that node's data. Use this after a
     /// majority of the nodes is lost.
     Recover(RecoverArgs),
+    /// Fill a new, empty cluster with the topics, records, offsets and users that a lost cluster has left in
+    /// the object store.
+    Restore(RestoreArgs),
+}
+
+/// The flags with which a command reaches the object store. The other settings come from the cluster.
+#[derive(Clone, Debug, Args)]
+pub struct StoreAccessArgs {
+    /// Source of the bucket's credentials: environment, instance (the role of the machine or pod), or a file
+    /// with keys.
+    #[arg(long, value_name = "SOURCE", env = "CHRONIK_STORE_CREDENTIALS", hide_env_values = true)]
+    pub store_credentials: Option<String>,
+    /// Address of the object store's service. Default: the address that the nodes use.
+    #[arg(long, value_name = "URL", env = "CHRONIK_STORE_ENDPOINT", hide_env_values = true)]
+    pub store_endpoint: Option<String>,
+    /// Additional CA certificates (PEM) trusted to sign the object store's certificate.
+    #[arg(long, value_name = "FILE", env = "CHRONIK_STORE_CA_FILE", hide_env_values = true)]
+    #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
+    pub store_ca_file: Option<PathBuf>,
+}
+
+/// The flags of `cluster restore`.
+#[derive(Clone, Debug, Args)]
+pub struct RestoreArgs {
+    /// The store.url of the new cluster. If the store has several other clusters, append /CLUSTER_ID.
+    #[arg(long, value_name = "URL")]
+    pub from: String,
+    /// Make the new cluster the owner of the old objects, so that its retention deletes them. Without this
+    /// flag, nothing of the old cluster is changed.
+    #[arg(long)]
+    pub take_over: bool,
+    /// Only show what would be restored.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Access to the store.
+    #[command(flatten)]
+    pub store: StoreAccessArgs,
+}
+
+/// The flags of all `store` commands.
+#[derive(Clone, Debug, Args)]
+pub struct StoreArgs {
+    /// Connection and output flags.
+    #[command(flatten)]
+    pub client: ClientArgs,
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: StoreCommand,
+}
+
+/// The subcommands of `store`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum StoreCommand {
+    /// Compare the object store with the cluster. Exits with 0 if every object that the cluster needs is
+    /// there, otherwise with 1.
+    Check(CheckArgs),
+}
+
+/// The flags of `store check`.
+#[derive(Clone, Debug, Args)]
+pub struct CheckArgs {
+    /// Check only these topics.
+    #[arg(value_name = "TOPIC")]
+    pub topics: Vec<String>,
+    /// Download every object and verify its checksums.
+    #[arg(long)]
+    pub read: bool,
+    /// Delete the objects that no partition lists or ever will. After a log repair or an unsafe recovery,
+    /// they may hold the last copy of lost records.
+    #[arg(long)]
+    pub delete_orphans: bool,
+    /// Access to the store.
+    #[command(flatten)]
+    pub store: StoreAccessArgs,
 }
 
 /// The flags of `cluster recover`.
@@ -191,6 +265,26 @@ pub struct StartArgs {
     /// immediately.
     #[arg(long, value_name = "SIZE")]
     pub segment_pool: Option<String>,
+    /// Object store for tiered storage: s3://BUCKET[/PREFIX], gs://…, az://…, or a directory that all nodes
+    /// share.
+    #[arg(long, value_name = "URL")]
+    pub store_url: Option<String>,
+    /// Address of the object store's service, if it is not the provider's own, such as https://minio:9000.
+    #[arg(long, value_name = "URL")]
+    pub store_endpoint: Option<String>,
+    /// Region of the S3 bucket. Default: AWS_REGION from the credentials, otherwise us-east-1.
+    #[arg(long, value_name = "REGION")]
+    pub store_region: Option<String>,
+    /// Source of the bucket's credentials: environment, instance (the role of the machine or pod), or a file
+    /// with keys.
+    #[arg(long, value_name = "SOURCE")]
+    pub store_credentials: Option<String>,
+    /// Additional CA certificates (PEM) trusted to sign the object store's certificate.
+    #[arg(long, value_name = "FILE")]
+    pub store_ca_file: Option<String>,
+    /// Maximum time in milliseconds that records wait for their upload to the object store. Default: 600000.
+    #[arg(long, value_name = "MS")]
+    pub store_upload_interval_ms: Option<String>,
     /// I/O runtime of the shards: ring, epoll or glommio.
     #[arg(long, value_name = "RUNTIME")]
     pub runtime: Option<String>,
@@ -352,6 +446,12 @@ settings! {
     "oauth.audience" "--oauth-audience" "CHRONIK_OAUTH_AUDIENCE" oauth_audience;
     "oauth.subject_claim" "--oauth-subject-claim" "CHRONIK_OAUTH_SUBJECT_CLAIM" oauth_subject_claim;
     "oauth.clock_skew_s" "--oauth-clock-skew-s" "CHRONIK_OAUTH_CLOCK_SKEW_S" oauth_clock_skew_s;
+    "store.url" "--store-url" "CHRONIK_STORE_URL" store_url;
+    "store.endpoint" "--store-endpoint" "CHRONIK_STORE_ENDPOINT" store_endpoint;
+    "store.region" "--store-region" "CHRONIK_STORE_REGION" store_region;
+    "store.credentials" "--store-credentials" "CHRONIK_STORE_CREDENTIALS" store_credentials;
+    "store.ca_file" "--store-ca-file" "CHRONIK_STORE_CA_FILE" store_ca_file;
+    "store.upload_interval_ms" "--store-upload-interval-ms" "CHRONIK_STORE_UPLOAD_INTERVAL_MS" store_upload_interval_ms;
     "users.first" "--first-users" "CHRONIK_FIRST_USERS" first_users;
     "users.token_secret" "--token-secret" "CHRONIK_TOKEN_SECRET" token_secret;
     "users.set_without_tls" "--set-users-without-tls" "CHRONIK_SET_USERS_WITHOUT_TLS" set_users_without_tls;

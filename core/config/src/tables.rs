@@ -192,7 +192,7 @@ mod tests {
         );
         assert!(refused("compression.type", "brotli").contains("must be one of: uncompressed, zstd"));
         assert!(refused("cleanup.policy", "delete,shred").contains("must be one of"));
-        assert!(refused("remote.storage.enable", "true").contains("only false is accepted"));
+        assert!(refused("unclean.leader.election.enable", "maybe").contains("true or false"));
         assert!(refused("preallocate", "yes").contains("either true or false"));
         assert!(refused("segment.bytes", "9999999999").contains("Not a number of type INT"));
         assert!(refused("leader.replication.throttled.replicas", "1-2").contains("partitionId"));

@@ -1,12 +1,14 @@
 //! Kafka's topic configs for tiered storage: their typed view and their validation. Pure.
 //!
-//! Only a cluster with an object store accepts them. For all other clusters, the config table rejects every
-//! value but the default.
+//! As in Kafka, only `remote.storage.enable=true` needs an object store. The other configs are always accepted.
 
-use super::definition::{ConfigDefinition, ConfigError, Support};
+use super::definition::ConfigError;
 use super::layers::{BrokerLayers, ConfigMap, topic_value};
 use super::tables::topic_config;
-use super::topic::{check_topic_config, is_compacting};
+use super::topic::is_compacting;
+
+/// The broker config that shows whether a node has an object store.
+pub const SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";
 
 const ENABLE: &str = "remote.storage.enable";
 const COPY_DISABLE: &str = "remote.log.copy.disable";
@@ -22,7 +24,8 @@ const AS_TOTAL: i64 = -2;
 pub struct TieringConfig {
     /// `remote.storage.enable`.
     pub is_enabled: bool,
-    /// `remote.log.copy.disable`: nothing more is uploaded, but existing objects are read and expire.
+    /// `remote.log.copy.disable`: nothing more is uploaded, but existing objects are read and expire. A
+    /// compacted topic has no backup.
     pub is_copy_disabled: bool,
     /// `remote.log.delete.on.disable`: disabling tiered storage is allowed, and deletes the objects.
     pub deletes_on_disable: bool,
@@ -76,23 +79,17 @@ impl TieringConfig {
     }
 }
 
-/// Like [`check_topic_config`], but also accepts the configs of tiered storage if the cluster has a store.
-///
-/// # Errors
-/// If the name is unknown, the value is invalid, or the cluster does not support the value.
-pub fn check_config(name: &str, value: &str, has_store: bool) -> Result<String, ConfigError> {
-    if has_store && [ENABLE, COPY_DISABLE, DELETE_ON_DISABLE, LOCAL_MS, LOCAL_BYTES].contains(&name) {
-        return ConfigDefinition { support: Support::Honoured, ..topic_config(name)?.clone() }.check(value);
-    }
-    check_topic_config(name, value)
-}
-
 /// Checks a change of a topic's own configs, each of which is valid by itself. `before` is empty for a new
-/// topic.
+/// topic. `obstacle` is the reason why the cluster cannot use tiered storage, if there is one.
 ///
 /// # Errors
 /// If the configs contradict each other, or the change would delete tiered records without consent.
-pub fn check_change(before: &ConfigMap, after: &ConfigMap, layers: &BrokerLayers) -> Result<(), ConfigError> {
+pub fn check_change(
+    before: &ConfigMap,
+    after: &ConfigMap,
+    layers: &BrokerLayers,
+    obstacle: Option<&str>,
+) -> Result<(), ConfigError> {
     let reject = |why: String| Err(ConfigError::Contradiction(why));
     let values = Values(after, layers);
     if !values.flag(ENABLE) {
@@ -103,6 +100,9 @@ pub fn check_change(before: &ConfigMap, after: &ConfigMap, layers: &BrokerLayers
             ));
         }
         return Ok(());
+    }
+    if let Some(why) = obstacle.filter(|_| !Values(before, layers).flag(ENABLE)) {
+        return reject(why.to_owned());
     }
     // Replicas compact independently, and old objects would bring deleted keys back (rule 28).
     if is_compacting(&values.text("cleanup.policy")) {
@@ -133,10 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn the_configs_need_a_store() {
-        assert!(check_config(ENABLE, "true", false).is_err());
-        assert_eq!(check_config(ENABLE, "TRUE", true).unwrap(), "true");
-        assert!(check_config(LOCAL_MS, "-3", true).is_err());
+    fn only_enabling_needs_a_store() {
+        let check = |before, after| {
+            check_change(&map(before), &map(after), &BrokerLayers::default(), Some("no store"))
+        };
+        let on = "remote.storage.enable=true";
+        assert_eq!(check("", on).unwrap_err().to_string(), "no store");
+        assert!(check("", "local.retention.ms=5").is_ok() && check(on, on).is_ok());
     }
 
     #[test]
@@ -149,7 +152,7 @@ mod tests {
     #[test]
     fn contradictions_are_rejected_as_in_kafka() {
         let is_valid = |before: &str, after: &str| {
-            check_change(&map(before), &map(after), &BrokerLayers::default()).is_ok()
+            check_change(&map(before), &map(after), &BrokerLayers::default(), None).is_ok()
         };
         let on = "remote.storage.enable=true";
         for (others, expected) in [

@@ -153,10 +153,12 @@ impl TopicConfig {
         let unsigned = |name: &'static str| u64::try_from(number(name)).expect("a checked range");
         let small = |name: &'static str| u32::try_from(number(name)).expect("a checked range");
         let level = |name: &'static str| i32::try_from(number(name)).expect("a checked range");
+        let tiering = TieringConfig::resolve(overrides, layers);
         let policy = text("cleanup.policy");
         Self {
             cleanup_delete: split_list(&policy).contains(&"delete"),
-            cleanup_compact: is_compacting(&policy),
+            // A tiered topic is never compacted, not even if the broker's default policy changes later.
+            cleanup_compact: is_compacting(&policy) && !tiering.is_enabled,
             retention_ms: Some(number("retention.ms")).filter(|ms| *ms >= 0),
             retention_bytes: u64::try_from(number("retention.bytes")).ok(),
             segment_bytes: unsigned("segment.bytes"),
@@ -191,7 +193,7 @@ impl TopicConfig {
             max_compaction_lag_ms: number("max.compaction.lag.ms"),
             leader_throttled: ThrottledReplicas::read(&text("leader.replication.throttled.replicas")),
             follower_throttled: ThrottledReplicas::read(&text("follower.replication.throttled.replicas")),
-            tiering: TieringConfig::resolve(overrides, layers),
+            tiering,
         }
     }
 }
@@ -287,8 +289,8 @@ mod tests {
     fn invalid_and_unsupported_values_are_rejected() {
         let refused = [
             ("cleanup.policy", "shred"),
-            ("remote.storage.enable", "true"),
-            ("local.retention.ms", "1000"),
+            ("remote.storage.enable", "1"),
+            ("local.retention.ms", "-3"),
             ("max.message.bytes", "104857601"),
             ("max.message.bytes", "-1"),
             ("segment.bytes", "1048575"),

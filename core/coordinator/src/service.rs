@@ -306,6 +306,15 @@ impl GroupCoordinator {
         groups.chain(self.modern.live_records(timestamp_ms)).chain(offsets)
     }
 
+    /// Returns the record of each committed offset.
+    pub fn committed_offset_records(&self) -> impl Iterator<Item = Record> {
+        self.store.all_offsets().filter_map(|(group, topic, partition, slot)| {
+            let value = Some(slot.committed()?.clone());
+            let change = Change::Offset { group: group.clone(), topic: topic.clone(), partition, value };
+            Some(change.record(self.clock.wall_ms))
+        })
+    }
+
     /// Returns all committed offsets as (group, topic, partition, offset).
     pub fn committed_offsets(&self) -> impl Iterator<Item = (&str, &str, i32, i64)> {
         self.store.all_offsets().filter_map(|(group, topic, partition, slot)| {

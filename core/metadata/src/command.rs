@@ -26,9 +26,10 @@ use thiserror::Error;
 use uuid::Uuid;
 
 use super::security::UserKey;
+use super::store::StoreChange;
 
 /// The newest version of a record that this build reads.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 
 /// A record of the metadata log that cannot be applied.
 #[derive(Debug, Error)]
@@ -287,6 +288,11 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stored: Option<Box<Token>>,
     },
+    /// Changes the restored topics or the tombstones of tiered storage. Since version 5.
+    ChangeStore {
+        /// The change.
+        change: StoreChange,
+    },
     /// Records that the commands in this batch complete a forwarded request.
     CompleteRequest {
         /// The request.
@@ -333,8 +339,12 @@ pub const WRITE_CACHING: &str = "write.caching";
 /// The level of [`WRITE_CACHING`] once the config has been set for a topic or a broker.
 pub const WRITE_CACHING_USED: i16 = 2;
 
-/// Cluster feature: the cluster has an object store, so topics may enable tiered storage.
+/// Cluster feature: the cluster uses an object store. From level 1 on, topics may enable tiered storage, and
+/// older nodes are rejected. It is never revoked.
 pub const TIERING: &str = "tiering";
+
+/// The level of [`TIERING`] once the cluster's identity object is in the store.
+pub const TIERING_IDENTIFIED: i16 = 2;
 
 /// Kafka's transaction feature. At level 2 and above, partition leaders add partitions to a transaction on
 /// the client's behalf, and the client gets a new epoch for each transaction (KIP-890).
@@ -357,6 +367,7 @@ impl Command {
             | Self::ChangeQuotas { .. }
             | Self::ChangeTokens { .. } => 3,
             Self::ChangeConfigs { scope: ConfigScope::Group(_), .. } => 4,
+            Self::ChangeStore { .. } => 5,
             _ => 1,
         }
     }
@@ -459,8 +470,8 @@ mod tests {
 
     #[test]
     fn newer_and_malformed_records_are_refused() {
-        let newer = br#"{"version":5,"command":{"type":"something_new"}}"#;
-        assert!(matches!(decode(newer), Err(DecodeError::Newer(5))));
+        let newer = br#"{"version":6,"command":{"type":"something_new"}}"#;
+        assert!(matches!(decode(newer), Err(DecodeError::Newer(6))));
         assert!(matches!(decode(b"{}"), Err(DecodeError::Malformed(_))));
         let unknown = br#"{"version":1,"command":{"type":"something_new"}}"#;
         assert!(matches!(decode(unknown), Err(DecodeError::Malformed(_))));

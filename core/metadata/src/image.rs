@@ -10,6 +10,7 @@
 //!   stored only if a replica lost its log while it was being removed.
 //! - Version 4 adds users, ACLs and quotas.
 //! - Version 5 adds group configs.
+//! - Version 6 adds restored topics and the tombstones of tiered storage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +29,11 @@ use super::command::{Replica, RequestId, uuid_text};
 use super::names::collision_key;
 use super::security::{SecurityState, UserKey};
 use super::state::{AnsweredRequests, Broker, Departed, MetadataReplicas, MetadataState, Partition, Topic};
+use super::store::{StoreImage, StoreState};
 
 const MAGIC: &[u8; 8] = b"CHRNKMDI";
 /// The newest version that this build reads.
-pub const IMAGE_VERSION: u32 = 5;
+pub const IMAGE_VERSION: u32 = 6;
 
 /// An image that cannot be read.
 #[derive(Debug, Error)]
@@ -68,6 +70,8 @@ struct Image {
     features: BTreeMap<String, i16>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     security: Option<ImageSecurity>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    store: Option<StoreImage>,
     last_group: u64,
     last_peer: u64,
     next_producer_id: i64,
@@ -133,6 +137,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
         group_configs: state.group_configs.iter().map(|(id, map)| (id.clone(), (**map).clone())).collect(),
         features: (*state.features).clone(),
         security: (!state.security.is_unused()).then(|| image_security(&state.security)),
+        store: state.store.to_image(),
         last_group: state.last_group,
         last_peer: state.last_peer,
         next_producer_id: state.next_producer_id,
@@ -141,6 +146,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     let mut partitions = image.topics.iter().flat_map(|topic| &topic.partitions);
     let version: u32 = match image.draining.is_empty() && image.departed.is_empty() {
+        _ if image.store.is_some() => 6,
         _ if !image.group_configs.is_empty() => 5,
         _ if image.security.is_some() => 4,
         _ if partitions.any(|partition| !partition.base.is_empty()) => 3,
@@ -179,6 +185,7 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         ),
         features: Arc::new(image.features),
         security: Arc::new(image.security.map(read_security).unwrap_or_default()),
+        store: image.store.map(StoreState::from).unwrap_or_default(),
         last_group: image.last_group,
         last_peer: image.last_peer,
         next_producer_id: image.next_producer_id,

@@ -7,7 +7,7 @@
 //! - `controller`: converts admin requests to commands.
 //! - `placement`: replica assignment.
 //! - `snapshot`: the view of the metadata that every shard reads.
-//! - `producer_ids` and `security`.
+//! - `producer_ids`, `security` and `store`.
 //! - `recency`: limits how long a node may use ACLs that could be stale.
 //! - `first_users`: the initial users of a new cluster.
 //!
@@ -35,3 +35,4 @@ pub mod requests;
 pub mod security;
 pub mod snapshot;
 pub mod state;
+pub mod store;

@@ -94,6 +94,12 @@ impl SecurityState {
         self.changes == 0
     }
 
+    /// Whether the user has a credential for any mechanism.
+    #[must_use]
+    pub fn has_user(&self, user: &str) -> bool {
+        Mechanism::ALL.into_iter().any(|mechanism| self.credential(user, mechanism).is_some())
+    }
+
     /// Returns a user's credential for a mechanism.
     #[must_use]
     pub fn credential(&self, user: &str, mechanism: Mechanism) -> Option<&Credential> {

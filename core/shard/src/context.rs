@@ -163,10 +163,13 @@ impl ShardContext {
         }
     }
 
-    /// Returns the partition and the current term if this replica is the leader.
+    /// Returns the partition and the current term if this replica is the leader and may serve requests.
     pub(super) fn led(&self, group: RaftGroupId) -> Result<(&Partition, Term), ErrorCode> {
         let partition = self.partitions.get(&group).ok_or_else(|| self.absence(group))?;
         match self.driver.leadership(group) {
+            Some(Leadership::Leader { .. }) if partition.is_being_restored() => {
+                Err(ErrorCode::KafkaStorageError)
+            }
             Some(Leadership::Leader { term }) => Ok((partition, term)),
             _ => Err(ErrorCode::NotLeaderOrFollower),
         }

@@ -231,6 +231,8 @@ pub struct ShardLimits {
     pub producer_replay_bytes: u64,
     /// The limits of tiered storage, or `None` if the node has no object store.
     pub tiering: Option<TieringLimits>,
+    /// The URL of the object store, for the server log.
+    pub store_url: Option<Arc<str>>,
 }
 
 impl Default for ShardLimits {
@@ -256,6 +258,7 @@ impl Default for ShardLimits {
             producer_state_bytes_max: 1 << 20,
             producer_replay_bytes: 16 << 20,
             tiering: None,
+            store_url: None,
         }
     }
 }
@@ -329,6 +332,8 @@ pub(crate) enum Timer {
     Throttle,
     /// A ListOffsets request has waited too long for the object store.
     Offsets(u64),
+    /// A rate limit of tiered storage lets uploads or reads continue.
+    StoreRate,
     /// Run time-based cleanup: expired segments, expired producers, renamed files.
     Periodic,
 }

@@ -9,7 +9,7 @@
 //! | `clients/` | pending requests: produce, fetch, offsets |
 //! | `replication/` | Raft messages, membership, ISRs, leadership transfers |
 //! | `storage/` | partition files, retention, WAL recycling |
-//! | `tiering/` | uploads to the object store, and retention of tiered partitions |
+//! | `tiering/` | uploads to the object store, retention of tiered partitions, backups |
 //! | `coordinators/` | consumer groups and transactions on the partitions that this shard leads |
 //! | `shares/` | records acquired by share group members on the partitions that this shard leads |
 //! | `creation.rs` | creating new partitions, a few at a time |
@@ -76,8 +76,9 @@ pub(crate) use self::events::{JobOwner, Timer};
 use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
 pub use self::partition::Partition;
 use self::remote::StoreOwner;
-pub use self::remote::TieringLimits;
+pub use self::remote::{StoreCounters, TieringLimits};
 use self::tiering::Tiering;
+pub use self::tiering::{PartitionObjects, TieringFigures};
 use chronik_core_coordinator::GroupRequest;
 use chronik_core_coordinator::modern::Renewal;
 use chronik_core_coordinator::share::{Operation, ShareMessage};
@@ -126,7 +127,7 @@ impl Shard {
             }
             Event::TurnRefused => self.context.wal.turn_refused(),
             Event::JobDone(id, done) => self.job_done(id, done),
-            Event::StoreDone(id, result) => match self.context.remote.requests.remove(&id) {
+            Event::StoreDone(id, result) => match self.context.remote.finish(id, &result) {
                 Some(StoreOwner::Load(load)) => self.context.loaded(load, result),
                 Some(StoreOwner::Task(group, task)) => {
                     self.tiering.task_done(&mut self.context, group, task, result)
@@ -218,6 +219,10 @@ impl Shard {
             Request::TransferLeader { group, to } => {
                 let is_full = self.clients.is_full(&self.context);
                 self.replication.transfer_asked(&mut self.context, call, group, to, is_full);
+            }
+            Request::Objects => {
+                let figures = self.tiering.figures(&self.context).map(Box::new);
+                self.context.reply(call, Reply::Objects(self.tiering.objects(&self.context), figures));
             }
             Request::Sizes => self.clients.sizes(&mut self.context, call),
             Request::Group { partition, request } => {
@@ -402,7 +407,15 @@ impl Shard {
             (JobOwner::Share(number), JobDone::File(done)) => {
                 self.shares.job_done(&mut self.context, number, done)
             }
-            (JobOwner::Upload, JobDone::Block(read)) => self.tiering.block_read(&mut self.context, read),
+            (JobOwner::Upload, JobDone::Block(read)) => {
+                if let Some(group) = self.tiering.block_read(&mut self.context, read) {
+                    // Id 0 means that no caller waits for the reply.
+                    self.serve(
+                        Call { origin: self.context.id, id: 0 },
+                        Request::TransferLeader { group, to: None },
+                    );
+                }
+            }
             (JobOwner::Deleted, JobDone::File(done)) => files_deleted(&mut self.context, done),
             (JobOwner::Compaction(group), JobDone::File(done)) => {
                 self.storage.compaction_stepped(&mut self.context, group, done);

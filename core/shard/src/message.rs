@@ -270,6 +270,8 @@ pub enum Request {
     },
     /// Report the sizes of this shard's partitions.
     Sizes,
+    /// The objects in tiered storage of each partition that the shard leads.
+    Objects,
     /// A group request, to the coordinator of this `__consumer_offsets` partition.
     Group {
         /// The Raft group of the offsets partition.
@@ -336,6 +338,8 @@ pub enum Reply {
     Elected(Vec<Election>),
     /// The size of every partition of the shard.
     Sizes(Vec<PartitionSize>),
+    /// The reply to [`Request::Objects`], with the shard's figures.
+    Objects(Vec<crate::PartitionObjects>, Option<Box<crate::TieringFigures>>),
     /// A group coordinator's response.
     Group(Box<GroupResponse>),
     /// The responses of all group coordinators of the shard.

@@ -217,6 +217,8 @@ pub struct Totals {
     pub transactions: TransactionStats,
     /// Open transactions in the partitions that this shard leads, counted once per partition.
     pub open_in_partitions: usize,
+    /// The state of tiered storage; `None` without an object store.
+    pub tiering: Option<crate::TieringFigures>,
 }
 
 /// One partition of a shard.
@@ -312,6 +314,7 @@ impl Shard {
             shares: self.shares.figures(),
             coordinators_loading: self.coordinators.loading_count(),
             transactions: self.coordinators.transactions.figures(self.context.now.wall_ms),
+            tiering: self.tiering.figures(&self.context),
             ..Totals::default()
         };
         for (group, partition) in &self.context.partitions {

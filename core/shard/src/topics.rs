@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::topic::TopicConfig;
 use chronik_core_coordinator::share::ShareCoordinator;
@@ -22,6 +21,7 @@ use chronik_wal::types::{PeerId, RaftGroupId};
 
 use super::Shard;
 use super::creation::CREATED_PER_STEP_MAX;
+use crate::partition::tiered::restored_state;
 use crate::partition::{Partition, PartitionName, is_compacted, producer_limits};
 
 impl Shard {
@@ -79,6 +79,7 @@ impl Shard {
         if rates(&before) != rates(&self.context.config) {
             self.replication.throttle_changed(&mut self.context);
         }
+        self.context.store_rates_changed(&before);
         self.replication.free_needed_leaders(&mut self.context);
         if let Some(newest) = newest {
             self.make_partitions();
@@ -163,14 +164,19 @@ impl Shard {
         // A joining replica is not among the initial voters. It waits for a log entry or a snapshot to
         // promote it.
         let voters: Vec<PeerId> = partition.base.iter().map(|replica| replica.peer).collect();
+        let restored = self.context.snapshot.store.restored.get(&topic.id).and_then(|restored| {
+            let (start, data) = restored_state(restored.partitions.get(number)?)?;
+            Some((LogStart { term: restored.origins.last()?.below_term, ..start }, data))
+        });
+        let (start, snapshot_data) = restored.clone().unwrap_or_default();
         let new = NewGroup {
             group: partition.group,
             peer,
             voters,
             configuration_index: partition.base_index,
-            snapshot_data: Bytes::new(),
+            snapshot_data,
         };
-        if let Err(error) = self.context.driver.create_group(new, &mut self.context.wal) {
+        if let Err(error) = self.context.driver.create_group_at(new, start, &mut self.context.wal) {
             return self
                 .context
                 .fail(format!("group {} of {}-{number}: {error}", partition.group, topic.name));
@@ -178,13 +184,17 @@ impl Shard {
         let files = PartitionLog::new(
             &self.context.store,
             identity(topic, number as i32, partition.group),
-            LogStart::default(),
+            start,
             file_limits(topic),
         );
         let name = partition_name(topic, number as i32);
         let mut made =
             Partition::new(name, partition.group, topic.config.clone(), files, &self.context.config);
         made.members = partition.replicas.to_vec();
+        if let Some((start, data)) = restored {
+            made.install(start, &data, producer_limits(&self.context.config), self.context.now.wall_ms);
+            made.logged_start = (start.offset, self.context.wal.filling_turn());
+        }
         self.context.partitions.insert(partition.group, made);
         self.configure_replica(partition.group);
         self.context.tell_unreachable(partition.group, &[]);

@@ -7,6 +7,7 @@
 //! ```
 //! Group commit needs no timer: while one WAL write is in flight, the data for the next one accumulates.
 
+use chronik_core_metadata::image;
 use chronik_raft::driver::{DriverOutput, Installed, Outgoing};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::{EntryKind, LogEntry};
@@ -186,6 +187,7 @@ impl Shard {
                 Timer::CatchUp => self.replication.catch_up_due(&mut self.context),
                 Timer::InSync => self.replication.in_sync_due(&mut self.context),
                 Timer::Throttle => self.replication.throttle_due(&mut self.context),
+                Timer::StoreRate => self.context.remote.cache.wake_starved(),
                 Timer::Periodic => self.run_periodic_tasks(),
             }
         }
@@ -243,7 +245,16 @@ impl Shard {
         self.storage.check_retention(&mut self.context);
         if self.context.limits.tiering.is_some() {
             self.context.remote.cache.expire(now_ms);
-            self.tiering.tick(&self.context);
+            self.tiering.tick(&mut self.context);
+            for group in self.tiering.backups_due(&self.context) {
+                let parts = match &self.controller {
+                    Some(host) if group == RaftGroupId::METADATA => {
+                        Some(vec![image::encode(host.state()).into()])
+                    }
+                    _ => self.coordinators.groups.offset_records(group),
+                };
+                parts.into_iter().for_each(|parts| self.tiering.back_up(&mut self.context, group, parts));
+            }
         }
     }
 
@@ -254,6 +265,11 @@ impl Shard {
         }
         for group in self.tiering.run(&mut self.context) {
             self.storage.delete_closed_segments(&mut self.context, group);
+        }
+        if let Some((is_identified, changes)) = self.tiering.take_progress(&self.context) {
+            self.on_controller(|controller, context| {
+                controller.store_progressed(context, is_identified, changes)
+            });
         }
         self.context.driver.has_work() || !self.context.remote.cache.woken.is_empty()
     }

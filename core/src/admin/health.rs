@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::inspect::{Answers, inspect, name_of};
 use super::request::Response;
-use super::{NodeView, State, certificates};
+use super::{NodeView, State, certificates, tiering};
 use crate::metadata::snapshot::{PartitionView, Snapshot};
 use crate::shard::report::{MetadataReport, ReportScope, Totals};
 
@@ -100,7 +100,7 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     if state.is_stopping() {
         reasons.push("stopping: no new connections are accepted".to_owned());
     }
-    let Some(NodeView { snapshot, .. }) = state.view.get() else {
+    let Some(NodeView { snapshot, store_url, .. }) = state.view.get() else {
         reasons.push(
             "starting: recovery is in progress, the listeners do not accept connections yet".to_owned(),
         );
@@ -120,6 +120,12 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     reasons.extend(silent(answers));
     reasons.extend(leaderless(&snapshot, answers));
     verdict.warnings.extend(warnings(&snapshot, answers));
+    verdict.warnings.extend(match store_url {
+        Some(url) => tiering::warnings(url, &tiering::figures(answers), !state.protection.is_on()),
+        None => Vec::from_iter(
+            snapshot.topic_in_store().map(|_| "a topic is tiered, but this node has no store.url".to_owned()),
+        ),
+    });
     reasons.extend(answers.reports.iter().filter_map(|report| report.obstacle.clone()));
     verdict.degraded = damaged(&snapshot, answers);
     let count = verdict.degraded.len();

@@ -40,6 +40,7 @@ mod request;
 mod security_metrics;
 mod shares;
 mod status;
+pub(crate) mod tiering;
 mod transactions;
 
 use std::io;
@@ -88,6 +89,8 @@ pub struct NodeView {
     pub snapshot: Arc<ArcSwap<Snapshot>>,
     /// The counters of the acceptor.
     pub acceptor: Arc<AcceptorStats>,
+    /// The URL of the object store.
+    pub store_url: Option<String>,
 }
 
 /// State shared by the endpoint's threads.

@@ -69,6 +69,7 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     compaction(&mut families, view);
     transactions::metrics(&mut families, &answers);
     super::shares::metrics(&mut families, &answers);
+    super::tiering::metrics(&mut families, &super::tiering::figures(&answers));
     requests(&mut families, view);
     traffic(&mut families, view);
     cluster(&mut families, view, &answers);

@@ -75,6 +75,7 @@ impl World {
             metrics,
             snapshot: Arc::new(ArcSwap::new(snapshot)),
             acceptor: Arc::default(),
+            store_url: None,
         };
         state.view.set(view).unwrap();
         state.open.store(true, Ordering::Release);
@@ -414,6 +415,7 @@ fn empty_view() -> NodeView {
         metrics: Vec::new(),
         snapshot: Arc::new(ArcSwap::new(Arc::new(builder.current().clone()))),
         acceptor: Arc::default(),
+        store_url: None,
     }
 }
 

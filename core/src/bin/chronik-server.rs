@@ -10,7 +10,7 @@ use chronik_core::config::server::{self, LogFormat, ServerConfig};
 use chronik_core::node;
 use chronik_core::node::{dump, repair};
 use chronik_core::security_command::args::SecurityCommand;
-use chronik_core::{cluster_command, console, security_command};
+use chronik_core::{cluster_command, console, security_command, store_command};
 use chronik_net::rt::panics;
 use chronik_text::file::{self, Latin1};
 use chronik_text::path::expand_home;
@@ -24,6 +24,7 @@ fn main() -> ExitCode {
     let outcome = match cli.command.unwrap_or_else(|| Command::Start(Box::default())) {
         Command::Start(args) => start(&args),
         Command::Cluster(args) => return cluster_command::run(&args),
+        Command::Store(args) => return store_command::run(&args),
         Command::Topic(args) => return console::topic(&args),
         Command::Produce(args) => return console::produce(&args),
         Command::Consume(args) => return console::consume(&args),

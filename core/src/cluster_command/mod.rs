@@ -1,5 +1,5 @@
 //! `chronik-server cluster …`: joins the commands of `chronik-core-cli`, which are Kafka clients, with
-//! [`recover`], which works on the files of a stopped node.
+//! [`recover`], which works on the files of a stopped node, and with `restore`.
 
 pub mod recover;
 
@@ -13,5 +13,5 @@ use crate::config::cli::ClusterArgs;
 /// Runs one command.
 #[must_use]
 pub fn run(args: &ClusterArgs) -> ExitCode {
-    chronik_core_cli::cluster_command::run(args, recover::command)
+    chronik_core_cli::cluster_command::run(args, recover::command, crate::store_command::restore::run)
 }

@@ -58,6 +58,8 @@ pub struct HandlerContext {
     pub password_thread: Option<Rc<PasswordThread>>,
     /// The data directory, for DescribeLogDirs.
     pub data_dir: PathBuf,
+    /// The settings of the object store.
+    pub store: Option<chronik_wal_remote::StoreSettings>,
 }
 
 /// Maximum load, in thousandths of a core, at which a shard still accepts connections from other shards.

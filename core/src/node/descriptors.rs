@@ -48,6 +48,14 @@ pub struct TooFewDescriptors {
 }
 
 impl Descriptors {
+    /// Takes the descriptors for the object store's requests from those of client connections, as far as
+    /// those can be spared.
+    pub(super) fn with_store(self) -> Self {
+        let connections =
+            self.connections.saturating_sub(chronik_wal_remote::CONNECTIONS_MAX).max(CONNECTIONS_MIN);
+        Self { connections, ..self }
+    }
+
     /// Divides `limit` among the uses. On a node with peers, up to a quarter of the limit goes to peer
     /// connections. Half of that quarter is for inbound connections.
     ///

@@ -8,7 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::shard::ShardLimits;
+use crate::shard::{ShardLimits, TieringLimits};
 
 /// Approximate memory use of one connection, including its kernel buffers, and of one idempotent producer.
 const CONNECTION_BYTES: u64 = 6 << 10;
@@ -22,7 +22,10 @@ const SHARD_BYTES_MIN: u64 = 32 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     total_bytes: u64,
+    /// The part of one shard, without `store_bytes`.
     shard_bytes: u64,
+    /// The part of one shard for tiered storage: half for uploads, and half for its cache.
+    store_bytes: u64,
 }
 
 impl MemoryBudget {
@@ -48,7 +51,21 @@ impl MemoryBudget {
     }
 
     fn new(total_bytes: u64, shards: u16) -> Self {
-        Self { total_bytes, shard_bytes: (total_bytes / u64::from(shards)).max(SHARD_BYTES_MIN) }
+        Self {
+            total_bytes,
+            shard_bytes: (total_bytes / u64::from(shards)).max(SHARD_BYTES_MIN),
+            store_bytes: 0,
+        }
+    }
+
+    /// Sets an eighth of the budget aside for tiered storage.
+    pub(super) fn with_store(self) -> Self {
+        let store_bytes = self.shard_bytes / 8;
+        Self {
+            total_bytes: self.total_bytes / 8 * 7,
+            shard_bytes: self.shard_bytes - store_bytes,
+            store_bytes,
+        }
     }
 
     /// Returns `limits`, lowered to fit the budget of one shard.
@@ -60,6 +77,16 @@ impl MemoryBudget {
             // During recovery nothing else uses memory yet.
             recovery_bytes_max: self.shard_bytes / 4,
             producers_max: limits.producers_max.min(self.shard_bytes / 8 / PRODUCER_BYTES),
+            tiering: limits.tiering.map(|tiering| {
+                let upload_bytes_max = tiering.upload_bytes_max.min(self.store_bytes / 2);
+                TieringLimits {
+                    upload_bytes_max,
+                    // One object is built while another one is uploaded.
+                    object_bytes: tiering.object_bytes.min(upload_bytes_max / 2),
+                    cache_bytes_max: tiering.cache_bytes_max.min(self.store_bytes / 2),
+                    ..tiering
+                }
+            }),
             ..limits
         }
     }
@@ -124,10 +151,16 @@ mod tests {
 
     #[test]
     fn the_shares_of_all_shards_fit_the_budget() {
-        for (mib, shards) in [(128, 1), (512, 1), (512, 16), (4_096, 4), (24_000, 1), (65_536, 96)] {
+        let sizes = [(128, 1), (512, 1), (512, 16), (4_096, 4), (24_000, 1), (65_536, 96)];
+        for ((mib, shards), has_store) in sizes.into_iter().flat_map(|size| [(size, false), (size, true)]) {
             let budget = MemoryBudget::new(mib << 20, shards);
-            let limits = budget.limit(ShardLimits::default());
+            let budget = if has_store { budget.with_store() } else { budget };
+            let limits = budget.limit(ShardLimits {
+                tiering: has_store.then(TieringLimits::default),
+                ..ShardLimits::default()
+            });
             let of_shard = limits.tail_bytes_max
+                + limits.tiering.map_or(0, |tiering| tiering.upload_bytes_max + tiering.cache_bytes_max)
                 + limits.fetch_bytes_max
                 + limits.compaction_bytes_max
                 + limits.producers_max * PRODUCER_BYTES

@@ -85,6 +85,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         admin,
         signposts,
         disk,
+        store,
         descriptors,
         memory,
         locks,
@@ -134,6 +135,8 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             security: security.clone(),
             memory,
             disk: disk.clone(),
+            store: store.clone(),
+            store_settings: config.store.as_ref().map(|store| store.settings.clone()),
             uses_dsync,
             network,
             notices: notice_sender.clone(),
@@ -176,6 +179,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         metrics: metrics.clone(),
         snapshot: published.clone(),
         acceptor: stats.clone(),
+        store_url: store.as_ref().map(|store| store.url().to_owned()),
     });
 
     let recency = security.recency.clone();

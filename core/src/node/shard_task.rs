@@ -18,6 +18,7 @@ use chronik_net::rt::helper::HelperPool;
 use chronik_net::rt::mailbox::{Sender, Unbound};
 use chronik_security::sasl::Mechanism;
 use chronik_wal::disk::Disk;
+use chronik_wal_remote::{Store, StoreSettings};
 
 use super::data::ShardStart;
 use super::memory::MemoryBudget;
@@ -77,6 +78,10 @@ pub struct ShardTask {
     pub memory: MemoryBudget,
     /// The disk.
     pub disk: Arc<dyn Disk>,
+    /// The object store.
+    pub store: Option<Arc<Store>>,
+    /// The settings of the object store.
+    pub store_settings: Option<StoreSettings>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync.
     pub uses_dsync: bool,
     /// The peer network and the receiver for inbound peer sockets; `None` on a standalone node.
@@ -113,6 +118,8 @@ impl ShardTask {
             security,
             memory,
             disk,
+            store,
+            store_settings,
             uses_dsync,
             network,
             notices,
@@ -150,6 +157,7 @@ impl ShardTask {
             sessions: RefCell::new(sessions(config, &seed)),
             security,
             password_thread,
+            store: store_settings,
             data_dir: seed.data_dir.clone(),
         });
         let bounds = connection_config(config, seed.shard_count, &memory);
@@ -184,6 +192,7 @@ impl ShardTask {
         let mut pump = Pump::new(shard, router, peers, snapshot, helpers, disk.clone(), remaining);
         pump.on_outdated = Box::new(move |evidence| exit_outdated(&*disk, &seed.data_dir, evidence));
         pump.uses_dsync = uses_dsync;
+        pump.store = store.map(|store| (store, own.clone()));
         pump.run().await;
         Ok(())
     }

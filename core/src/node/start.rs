@@ -25,6 +25,7 @@ use chronik_wal::partition::{FileCache, FilesError, PoolLimits};
 use chronik_wal::reshard::ReshardError;
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::ShardId;
+use chronik_wal_remote::Store;
 use uuid::Uuid;
 
 use super::copy_on_write;
@@ -48,14 +49,17 @@ use crate::metrics::ShardMetrics;
 use crate::runtime::links::{self, PeerNetwork};
 use crate::security::NodeSecurity;
 use crate::security::keepers::{CertificateReloaders, SecurityError};
-use crate::shard::ShardLimits;
 use crate::shard::open::OpenError;
+use crate::shard::{ShardLimits, TieringLimits};
 
 /// Name of the peer port in messages.
 const RAFT_LISTENER: &str = "raft";
 
 /// Maximum number of WALs recovered in parallel. More brings no benefit, because the disk is the bottleneck.
 const RECOVERY_THREADS_MAX: usize = 8;
+
+/// Number of cores for which one thread serves the object store.
+const CORES_PER_STORE_THREAD: usize = 4;
 
 /// The name of the admin port in messages.
 const ADMIN_LISTENER: &str = "admin";
@@ -87,6 +91,13 @@ pub enum StartError {
     Address { name: String, host: String, port: u16, source: io::Error },
     #[error(transparent)]
     Security(#[from] SecurityError),
+    #[error(transparent)]
+    Store(#[from] chronik_wal_remote::OpenError),
+    #[error(
+        "topic {0} has records in the object store, but this node has no store: set store.url as on the other \
+         nodes of the cluster"
+    )]
+    NoStore(String),
     #[error("{path}: {why}")]
     FirstUsers { path: PathBuf, why: String },
     #[error("cannot read the node's data: {0}")]
@@ -138,6 +149,8 @@ pub struct Opened {
     pub runtime: Runtime,
     /// The disk.
     pub disk: Arc<dyn Disk>,
+    /// The object store.
+    pub store: Option<Arc<Store>>,
     /// The file descriptor budget.
     pub(super) descriptors: Descriptors,
     /// The memory budget.
@@ -160,6 +173,13 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     security.recency = recency.clone();
     security.audit.counts.name_listeners(config.listeners.keys());
     let security = Arc::new(security);
+    let store_threads = usable_cpu_count().div_ceil(CORES_PER_STORE_THREAD);
+    let store = config
+        .store
+        .as_ref()
+        .map(|store| Store::open(&store.settings, store_threads))
+        .transpose()?
+        .map(Arc::new);
     let open_directories = super::privacy::make_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
@@ -184,8 +204,10 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         .map_err(|source| PreflightError::NotWritable { path: wal_root.to_owned(), source })?;
     let shards = config.shards.unwrap_or(identity.shards);
     let descriptors = Descriptors::share(preflight::raise_open_files(), shards, config.raft.is_some())?;
+    let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
     descriptors.tell();
     let memory = MemoryBudget::choose(config.memory, shards);
+    let memory = if store.is_some() { memory.with_store() } else { memory };
     let files = Arc::new(FileCache::new(descriptors.files));
     let disk: Arc<dyn Disk> = Arc::new(DescriptorRetryDisk::new(files.clone()));
     let first_users = first_users(&config.security)?;
@@ -195,6 +217,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let (advertised, incarnation) = (own.raft.clone(), own.incarnation);
     let shards = data::open_shards(&*disk, &setup, &identity, own)?;
     let snapshot = shards[0].snapshot.clone();
+    let identity = mark_store_use(config, identity, &snapshot, &*disk)?;
     let metrics = shards.iter().map(|start| start.seed.metrics.clone()).collect();
     let network = raft.map(|listener| {
         let security =
@@ -214,11 +237,33 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         admin,
         signposts,
         disk,
+        store,
         descriptors,
         memory,
         locks,
         metrics,
     })
+}
+
+/// Records in `meta.properties` whether the logs may get entries of tiered storage, so that an older release
+/// refuses the directory. Rejects a node without a store if a topic needs one.
+///
+/// ORDER: call this before any shard runs.
+fn mark_store_use(
+    config: &ServerConfig,
+    identity: Identity,
+    snapshot: &Snapshot,
+    disk: &dyn Disk,
+) -> Result<Identity, StartError> {
+    if let Some(topic) = snapshot.topic_in_store().filter(|_| config.store.is_none()) {
+        return Err(StartError::NoStore(topic.name.to_string()));
+    }
+    let marked =
+        Identity { uses_store: config.store.is_some() || snapshot.tiering_level > 0, ..identity.clone() };
+    if marked != identity {
+        marked.store(disk, &config.data_dir)?;
+    }
+    Ok(marked)
 }
 
 /// Reads the initial users of a new cluster.
@@ -284,6 +329,14 @@ fn setup(
             timing: config.timing,
             disk_reserve_bytes,
             segment_pool,
+            tiering: config.store.as_ref().map(|store| {
+                let limits = TieringLimits::default();
+                TieringLimits {
+                    upload_interval_ms: store.upload_interval_ms.unwrap_or(limits.upload_interval_ms),
+                    ..limits
+                }
+            }),
+            store_url: config.store.as_ref().map(|store| store.settings.url.to_string().into()),
             ..ShardLimits::default()
         }),
         configs: static_configs(config),
@@ -382,6 +435,7 @@ fn log_startup(
         kafka = kafka.join(","),
         raft = raft.map(|port| port.address().to_string()),
         admin = %admin,
+        store = config.store.as_ref().map(|store| store.settings.url.to_string()),
         "chronik-server starts"
     );
     tracing::info!(address = %admin, "admin endpoint listens");

@@ -1,8 +1,8 @@
 //! The pump: the single task that drives a shard, and the tasks that execute its outputs.
 //!
 //! There is one pump per shard. It drains the mailbox and the connections' requests into the [`Shard`], runs
-//! one step, and dispatches the outputs: replies to the requesting shards, one WAL write to the WAL task, and
-//! jobs to the helper threads.
+//! one step, and dispatches the outputs: replies to the requesting shards, one WAL write to the WAL task, jobs to
+//! the helper threads, and requests to the object store.
 //!
 //! Invariants: the pump awaits only when there is nothing to do; it never awaits a send; the WAL task is
 //! never cancelled, and a permanent WAL error ends the process (core/docs/safety.md, rules 1 and 5;
@@ -21,11 +21,13 @@ use chronik_net::rt::clock;
 use chronik_net::rt::event::{Event as Wake, LocalQueue};
 use chronik_net::rt::executor::{Task, sleep, spawn_task, yield_now};
 use chronik_net::rt::helper::HelperPool;
-use chronik_net::rt::mailbox::Receiver;
+use chronik_net::rt::mailbox::{Full, Receiver, Sender};
 use chronik_net::rt::safety;
 use chronik_wal::disk::Disk;
 use chronik_wal::shard_wal::TurnWrite;
+use chronik_wal::tiered::{StoreError, StoreResponse};
 use chronik_wal::types::NodeId;
+use chronik_wal_remote::Store;
 
 use super::pace::Pace;
 use super::router::{Inbound, Router};
@@ -73,6 +75,8 @@ pub enum MailboxItem {
     Messages(Vec<Message>),
     /// The result of a job, from a helper thread.
     Done(JobId, JobDone),
+    /// The result of a request to the object store, from one of its threads.
+    StoreDone(JobId, Result<StoreResponse, StoreError>),
     /// A request from the admin endpoint for a shard report.
     Inspect(Inquiry),
     /// A request from the admin endpoint, handled like one from a connection. Sending the reply never blocks.
@@ -117,6 +121,8 @@ pub struct Pump {
     pub on_outdated: Box<dyn Fn(&str)>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync. glommio does not support this.
     pub uses_dsync: bool,
+    /// The object store, and the shard's own mailbox for the results.
+    pub store: Option<(Arc<Store>, Sender<MailboxItem>)>,
     own_handover_told: bool,
     own_stop_told: bool,
     pace: Pace,
@@ -157,6 +163,7 @@ impl Pump {
             remaining,
             on_outdated: Box::new(|_| std::process::abort()),
             uses_dsync: false,
+            store: None,
             own_handover_told: false,
             own_stop_told: false,
             pace: Pace::default(),
@@ -325,7 +332,13 @@ impl Pump {
             // durable. By then the WAL task has dequeued the previous write.
             assert!(self.turns.push(turn).is_ok(), "at most one WAL write is in flight");
         }
-        assert!(outputs.store.is_empty(), "a shard without an object store sends no requests to it");
+        for (id, request) in outputs.store {
+            let (store, mailbox) =
+                self.store.as_ref().expect("a shard without an object store sends no requests to it");
+            let mailbox = mailbox.clone();
+            let deliver = move |item| mailbox.try_send(item).err().map(|Full(item)| item);
+            store.submit(request, move |result| MailboxItem::StoreDone(id, result), deliver);
+        }
         self.waiting_jobs.extend(outputs.jobs);
         self.submit_jobs();
     }
@@ -375,6 +388,9 @@ pub async fn run_mailbox(
                     messages.into_iter().for_each(|message| router.take_in(message))
                 }
                 MailboxItem::Done(id, done) => router.receive(Inbound::Event(Event::JobDone(id, done))),
+                MailboxItem::StoreDone(id, result) => {
+                    router.receive(Inbound::Event(Event::StoreDone(id, result)))
+                }
                 MailboxItem::Inspect(inquiry) => router.receive(Inbound::Inspect(inquiry)),
                 MailboxItem::Ask(request, answer) => {
                     // The admin endpoint may have timed out.

@@ -130,16 +130,27 @@ impl Coordinator {
     pub fn commit(
         &mut self,
         brokers: &mut Brokers,
-        (member, generation): (&StrBytes, i32),
+        member: (&StrBytes, i32),
         offsets: &[(TopicPartition, i64)],
     ) -> Result<Option<ResponseError>, Error> {
+        let offsets = offsets.iter().map(|(partition, offset)| (partition.clone(), *offset, String::new()));
+        self.commit_with_metadata(brokers, member, &offsets.collect::<Vec<_>>())
+    }
+
+    /// Like [`Self::commit`], with the metadata of each offset.
+    pub fn commit_with_metadata(
+        &mut self,
+        brokers: &mut Brokers,
+        (member, generation): (&StrBytes, i32),
+        offsets: &[(TopicPartition, i64, String)],
+    ) -> Result<Option<ResponseError>, Error> {
         let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
-        for ((topic, index), offset) in offsets {
+        for ((topic, index), offset, metadata) in offsets {
             let row = OffsetCommitRequestPartition::default()
                 .with_partition_index(*index)
                 .with_committed_offset(*offset)
                 .with_committed_leader_epoch(-1)
-                .with_committed_metadata(Some(StrBytes::default()));
+                .with_committed_metadata(Some(metadata.clone().into()));
             match topics.last_mut().filter(|last| last.name.as_str() == topic) {
                 Some(last) => last.partitions.push(row),
                 None => topics.push(

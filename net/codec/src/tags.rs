@@ -14,6 +14,15 @@ pub const DRAINING: i32 = 0x4348_524b;
 /// partition gets its Raft group id (`u64`).
 pub const SHARDS: i32 = DRAINING + 1;
 
+/// The tag of tiered storage in DescribeLogDirs. If the request has an empty field with this tag, a node with
+/// an object store uses the tag in two places. The log directory gets the store's settings, without
+/// credentials (JSON). Each partition that the node leads gets its size in the store (`u64`), followed by its
+/// log start offset (`i64`) and its object list, if it has one.
+pub const STORE: i32 = DRAINING + 2;
+
+/// The tag of a step of `cluster restore` (JSON) in an UpdateFeatures request without feature updates.
+pub const RESTORE: i32 = DRAINING + 3;
+
 /// Encodes the value of the [`DRAINING`] field in a request.
 pub fn encode_drain_mark(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()

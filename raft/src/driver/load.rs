@@ -1,7 +1,7 @@
 //! Adds recovered and new Raft groups to the driver, and removes groups.
 
 use bytes::Bytes;
-use chronik_wal::entry::{FlushPoint, GroupState, HardState, LogEntry, LogSink};
+use chronik_wal::entry::{FlushPoint, GroupState, HardState, LogEntry, LogSink, LogStart};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tail::{LogPosition, Tail};
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
@@ -86,6 +86,20 @@ impl Driver {
     /// # Errors
     /// If the group already exists or the voters are not a valid configuration.
     pub fn create_group(&mut self, new: NewGroup, wal: &mut dyn LogSink) -> Result<(), LoadError> {
+        self.create_group_at(new, LogStart::default(), wal)
+    }
+
+    /// Like [`Driver::create_group`], for a log that begins at `start` as if a snapshot had been installed.
+    /// All initial voters must use the same start.
+    ///
+    /// # Errors
+    /// If the group already exists or the voters are not a valid configuration.
+    pub fn create_group_at(
+        &mut self,
+        new: NewGroup,
+        start: LogStart,
+        wal: &mut dyn LogSink,
+    ) -> Result<(), LoadError> {
         if self.contains(new.group) {
             return Err(LoadError::Exists(new.group));
         }
@@ -102,13 +116,15 @@ impl Driver {
             configuration_index: new.configuration_index,
             peer: new.peer,
             snapshot_data: new.snapshot_data,
-            ..GroupState::default()
+            hard: HardState { term: start.term, vote: PeerId(0), commit: start.index },
+            log_start: start,
         };
         wal.put_state(new.group, &state);
         self.counters.states_written += 1;
-        let runs = TermRuns::starting_at(RaftIndex(0), Term(0));
-        let storage = GroupStorage::new(Tail::new(LogPosition::default()), runs, state, configuration);
-        self.insert(new.group, storage, RaftIndex(0), RaftIndex(0))
+        let runs = TermRuns::starting_at(start.index, start.term);
+        let position = LogPosition { index: start.index, term: start.term, next_offset: start.base_offset };
+        let storage = GroupStorage::new(Tail::new(position), runs, state, configuration);
+        self.insert(new.group, storage, start.index, start.index)
     }
 
     /// Removes a group and records the removal in the WAL. Returns whether the group existed.

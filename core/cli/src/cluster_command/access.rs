@@ -13,7 +13,7 @@ use super::Failure;
 ///
 /// # Errors
 /// If the properties file cannot be read or is invalid.
-pub(crate) fn of(args: &ClientArgs) -> Result<Access, Failure> {
+pub fn of(args: &ClientArgs) -> Result<Access, Failure> {
     let variable = std::env::var_os(COMMAND_CONFIG_VARIABLE);
     read(args, variable.filter(|file| !file.is_empty()))
 }

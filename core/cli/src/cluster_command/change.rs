@@ -473,7 +473,8 @@ fn how_to_start(view: &View, node: i32, is_secured: bool) -> String {
     text
 }
 
-pub(crate) fn progress(line: &str) {
+/// Prints a line about the progress of a command to standard error.
+pub fn progress(line: &str) {
     // A closed standard error is not a failure.
     let _ = writeln!(io::stderr(), "{}", printable(line));
 }

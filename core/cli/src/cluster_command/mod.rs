@@ -1,7 +1,8 @@
 //! `chronik-server cluster …`: inspects and manages a running cluster as an ordinary Kafka client.
 //!
-//! Every command except `recover` sends standard Kafka requests to any reachable node (`--bootstrap`), so
-//! Kafka's tools can do whatever these commands do. Runs on the main thread; no shard is involved.
+//! Every command except `recover` and `restore` sends standard Kafka requests to any reachable node
+//! (`--bootstrap`), so Kafka's tools can do whatever these commands do. Runs on the main thread; no shard is
+//! involved.
 //!
 //! ```text
 //! access.rs   connection settings, from the command line and Kafka client properties
@@ -14,7 +15,7 @@
 //! ```
 //! Exit codes: 0 success or healthy; 1 failure or unhealthy; 2 invalid command line; 3 no node is reachable.
 
-pub(crate) mod access;
+pub mod access;
 pub(crate) mod change;
 mod layout;
 pub mod plan;
@@ -27,14 +28,17 @@ mod waiting;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use chronik_core_config::cli::{ClusterArgs, ClusterCommand, RecoverArgs};
+use chronik_core_config::cli::{ClusterArgs, ClusterCommand, RecoverArgs, RestoreArgs};
 use chronik_net_client::access::Access;
+use chronik_net_client::brokers::Brokers;
 use chronik_net_client::client::Client;
 use chronik_text::terminal::{printable, printable_json, printable_lines};
 use serde_json::{Value, json};
 
+pub use self::change::progress;
 use self::layout::Layout;
 use self::view::View;
+use crate::store_view::StoreView;
 
 /// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -95,22 +99,33 @@ pub struct Outcome {
 impl Outcome {
     /// Creates a successful outcome.
     pub fn done(text: String, json: Value) -> Self {
-        Self { text, json, is_well: true }
+        Self::new(text, json, true)
+    }
+
+    /// Creates an outcome that exits with 0 if `is_well` is set, and otherwise with 1.
+    pub fn new(text: String, json: Value, is_well: bool) -> Self {
+        Self { text, json, is_well }
     }
 }
 
-/// Runs one command. The server supplies `recover`, because that command changes a stopped node's files.
+/// Runs one command. The server supplies `recover` and `restore`, because they read the broker's own formats.
 #[must_use]
-pub fn run(args: &ClusterArgs, recover: impl FnOnce(&RecoverArgs) -> Result<Outcome, Failure>) -> ExitCode {
+pub fn run(
+    args: &ClusterArgs,
+    recover: impl FnOnce(&RecoverArgs) -> Result<Outcome, Failure>,
+    restore: impl FnOnce(&ClusterArgs, &RestoreArgs) -> Result<Outcome, Failure>,
+) -> ExitCode {
     let outcome = match &args.command {
         ClusterCommand::Recover(arguments) => recover(arguments),
+        ClusterCommand::Restore(arguments) => restore(args, arguments),
         _ => carry_out(args),
     };
     tell(args.client.json, outcome)
 }
 
 /// Prints a command's outcome or error, and returns the exit code.
-pub(crate) fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
+#[must_use]
+pub fn tell(as_json: bool, told: Result<Outcome, Failure>) -> ExitCode {
     let told = told.and_then(|outcome| {
         let mut out = io::stdout().lock();
         let written = match as_json {
@@ -160,7 +175,12 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
         ClusterCommand::Health => {
             let answers = status::query_each_node(&view, &access);
             let certificates = status::certificates::ending(&view, &answers, &access);
-            let warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
+            let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
+            let responding = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
+            let stores = StoreView::read_from(&mut Brokers::new(access.clone()), Some(&[]), |node| {
+                responding.clone().any(|one| one == node)
+            });
+            warnings.extend(stores.iter().flat_map(StoreView::warnings));
             Ok(status::health(&view, &answers, certificates, warnings))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
@@ -171,7 +191,7 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
         ClusterCommand::Remove { node } => change.remove(*node),
         ClusterCommand::Rebalance { dry_run } => change.rebalance(*dry_run),
         ClusterCommand::MoveLeader { topic, partition, node } => change.move_leader(topic, *partition, *node),
-        ClusterCommand::Recover(_) => unreachable!("handled by `run`"),
+        ClusterCommand::Recover(_) | ClusterCommand::Restore(_) => unreachable!("handled by `run`"),
     }
 }
 
@@ -191,7 +211,8 @@ fn not_open(args: &ClusterArgs, access: &Access, last: String) -> Result<Outcome
 
 /// Formats rows as a table with a header, each column as wide as its widest cell. Control characters are
 /// escaped, so a cell cannot break its row.
-pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+#[must_use]
+pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|cell| (*cell).to_owned()).collect();
     let escaped = |row: &Vec<String>| row.iter().map(|cell| printable(cell).into_owned()).collect();
     let rows: &Vec<Vec<String>> = &rows.iter().map(escaped).collect();

@@ -7,6 +7,7 @@ use chronik_net_client::brokers::Brokers;
 use chronik_net_client::error::said;
 use chronik_net_client::offsets::{Extent, extents_within};
 use chronik_net_codec::ApiKey;
+use chronik_text::size::human_size;
 use chronik_text::terminal::printable;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use crate::cluster_command::change::progress;
 use crate::cluster_command::view::{Partition, View};
 use crate::cluster_command::{Failure, Outcome, table};
+use crate::store_view::StoreView;
 
 /// DescribeConfigs and IncrementalAlterConfigs: the resource is a topic.
 pub(super) const TOPIC_RESOURCE: i8 = 2;
@@ -85,7 +87,9 @@ pub(super) fn describe(brokers: &mut Brokers, topics: &[String]) -> Result<Outco
         if !text.is_empty() {
             text.push('\n');
         }
-        let (told, value) = described(topic, &partitions, &configs, &extents);
+        // Sizes need DESCRIBE permission on the cluster, which the rest of this command does not.
+        let stores = StoreView::read(brokers, Some(&[(topic, led)])).unwrap_or_default();
+        let (told, value) = described(topic, &partitions, &configs, &extents, &stores);
         text.push_str(&told);
         json.push(value);
     }
@@ -115,6 +119,7 @@ fn described(
     partitions: &[&Partition],
     configs: &BTreeMap<String, String>,
     extents: &BTreeMap<i32, Extent>,
+    stores: &StoreView,
 ) -> (String, Value) {
     let mut text = format!("topic {topic}: {} partition(s)\n", partitions.len());
     configs.iter().for_each(|(name, value)| text.push_str(&format!("config {name}={}\n", printable(value))));
@@ -138,8 +143,16 @@ fn described(
             "in_sync": partition.in_sync, "first_offset": extent.map(|extent| extent.start),
             "end_offset": extent.map(|extent| extent.end)
         }));
+        if let (Some(_), Some(row), Some(value)) = (stores.store(), rows.last_mut(), json.last_mut()) {
+            let sizes = stores.partitions.get(&(topic.to_owned(), partition.index));
+            let (local, remote) = sizes.map(|sizes| (sizes.local_bytes, sizes.remote_bytes)).unzip();
+            row.extend([local, remote].map(|bytes| bytes.map_or_else(|| "-".to_owned(), human_size)));
+            (value["local_bytes"], value["remote_bytes"]) = (json!(local), json!(remote));
+        }
     }
-    text.push_str(&table(&["PARTITION", "LEADER", "REPLICAS", "ISR", "FIRST", "END"], &rows));
+    let mut head = vec!["PARTITION", "LEADER", "REPLICAS", "ISR", "FIRST", "END"];
+    head.extend(stores.store().into_iter().flat_map(|_| ["LOCAL", "REMOTE"]));
+    text.push_str(&table(&head, &rows));
     (text, json!({ "topic": topic, "configs": configs, "partitions": json }))
 }
 
@@ -178,7 +191,7 @@ mod tests {
         let (led, lost) = (partition("a", 0, Some(1), &[1, 2]), partition("a", 1, None, &[]));
         let configs = BTreeMap::from([("retention.ms".to_owned(), "5".to_owned())]);
         let extents = BTreeMap::from([(0, Extent { start: 3, end: 9 })]);
-        let (text, json) = described("a", &[&led, &lost], &configs, &extents);
+        let (text, json) = described("a", &[&led, &lost], &configs, &extents, &StoreView::default());
         let told = "\
             topic a: 2 partition(s)\n\
             config retention.ms=5\n\

@@ -26,11 +26,13 @@ mod levels;
 mod listeners;
 pub mod security;
 mod settings;
+pub mod store;
 mod variables;
 
 pub use levels::log_filter;
 use security::SecurityConfig;
 use settings::Settings;
+use store::StoreConfig;
 
 /// The name of the listener that `[bind] kafka` creates.
 pub const DEFAULT_LISTENER: &str = "PLAINTEXT";
@@ -139,6 +141,8 @@ pub struct ServerConfig {
     pub log_format: LogFormat,
     /// The security settings.
     pub security: SecurityConfig,
+    /// The object store for tiered storage.
+    pub store: Option<StoreConfig>,
     /// The static layer of the broker's configs, by Kafka's names.
     pub kafka: ConfigMap,
 }

@@ -121,6 +121,7 @@ impl Settings {
             log: self.log_levels()?,
             log_format: self.log_format()?,
             security: self.security(&protocols)?,
+            store: self.object_store()?,
             kafka: ConfigMap::new(),
         };
         self.check_agreement(&config)?;
@@ -365,5 +366,6 @@ fn node_configs(config: &ServerConfig) -> Vec<(&'static str, String)> {
         ("listener.security.protocol.map", protocols.join(",")),
     ];
     rows.extend(config.rack.clone().map(|rack| ("broker.rack", rack)));
+    rows.extend(config.store.as_ref().map(|_| (crate::tiering::SYSTEM_ENABLE, "true".to_owned())));
     rows
 }

@@ -8,7 +8,7 @@ use chronik_core_config::group;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, topic_value};
 use chronik_core_config::tables::{broker_config, group_config, topic_config};
 use chronik_core_config::tiering;
-use chronik_core_config::topic::check_together;
+use chronik_core_config::topic::{check_together, check_topic_config};
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse;
@@ -20,7 +20,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, unsupported_config_error};
-use crate::command::{Command, ConfigScope, GROUPS, TIERING};
+use crate::command::{Command, ConfigScope, GROUPS};
 use crate::groups::CONFIGURED_GROUPS_MAX;
 use crate::names::is_internal;
 use crate::state::MetadataState;
@@ -194,10 +194,8 @@ fn plan_resource(
         let removed = current.keys().filter(|name| !kept.contains(name.as_str()));
         changes.extend(removed.map(|name| (name.clone(), None)));
     }
-    // Internal topics are never tiered.
-    let has_store = state.feature_level(TIERING) > 0 && !is_internal(resource.name);
     for alteration in alterations {
-        let value = altered_value(alteration, &scope, current, layers, has_store)?;
+        let value = altered_value(alteration, &scope, current, layers)?;
         if let Some(message) =
             value.as_ref().and_then(|value| unsupported_config_error(state, alteration.name, value))
         {
@@ -222,7 +220,9 @@ fn plan_resource(
     }
     if matches!(scope, ConfigScope::Topic(_)) {
         check_together(&after)
-            .and_then(|()| tiering::check_change(current, &after, layers))
+            .and_then(|()| {
+                tiering::check_change(current, &after, layers, super::tiering_obstacle(state, layers))
+            })
             .map_err(|error| config_error(&error))?;
     }
     if matches!(scope, ConfigScope::Group(_)) {
@@ -298,7 +298,6 @@ fn altered_value(
     scope: &ConfigScope,
     current: &ConfigMap,
     layers: &BrokerLayers,
-    has_store: bool,
 ) -> Result<Option<String>, RowError> {
     let of_topic = matches!(scope, ConfigScope::Topic(_));
     let definition = match scope {
@@ -327,7 +326,7 @@ fn altered_value(
             .map_err(|error| config_error(&error));
     }
     let checked = match of_topic {
-        true => tiering::check_config(definition.name, &value, has_store),
+        true => check_topic_config(definition.name, &value),
         false => check_dynamic(definition.name, &value, for_all),
     };
     checked.map(Some).map_err(|error| match (&error, of_topic) {

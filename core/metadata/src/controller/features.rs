@@ -24,6 +24,7 @@ use crate::command::{
     TRANSACTIONS_USED, WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::names::{SHARE_STATE, TRANSACTION_STATE};
+use crate::store::StoreChange;
 
 /// Kafka's upgrade type code for an upgrade; 2 and 3 are downgrades.
 const UPGRADE: i8 = 1;
@@ -75,10 +76,19 @@ impl Controller {
         self.finish(commands, (), Vec::new())
     }
 
-    /// Allows topics to enable tiered storage.
-    pub fn plan_tiering(&mut self) -> Plan<()> {
-        let allow = (self.speculative.feature_level(TIERING) == 0).then(|| set(TIERING, 1));
-        self.finish(allow.into_iter().collect(), (), Vec::new())
+    /// Raises the feature level of tiered storage to `level`.
+    pub fn plan_tiering(&mut self, level: i16) -> Plan<()> {
+        let raise = (self.speculative.feature_level(TIERING) < level).then(|| set(TIERING, level));
+        self.finish(raise.into_iter().collect(), (), Vec::new())
+    }
+
+    /// Records the progress of deleting the objects of deleted topics.
+    pub fn plan_store_changes(&mut self, changes: Vec<StoreChange>) -> Plan<()> {
+        self.finish(
+            changes.into_iter().map(|change| Command::ChangeStore { change }).collect(),
+            (),
+            Vec::new(),
+        )
     }
 
     fn allow_groups(&self, level: i16) -> impl Iterator<Item = Command> {

@@ -16,6 +16,8 @@
 
 use std::sync::Arc;
 
+use chronik_core_config::layers::BrokerLayers;
+use chronik_core_config::tiering;
 use chronik_core_config::topic::is_compacting;
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
@@ -44,6 +46,7 @@ pub mod mutations;
 pub mod partitions;
 mod placer;
 pub mod reassign;
+pub mod restore;
 mod tokens;
 pub mod topics;
 pub mod users;
@@ -266,6 +269,15 @@ fn unsupported_config_error(state: &MetadataState, name: &str, value: &str) -> O
              cluster has been upgraded and is up"
         )
     })
+}
+
+/// Returns why topics cannot use tiered storage, if they cannot.
+fn tiering_obstacle(state: &MetadataState, layers: &BrokerLayers) -> Option<&'static str> {
+    if layers.effective(tiering::SYSTEM_ENABLE).as_deref() != Some("true") {
+        return Some("Tiered Storage functionality is disabled in the broker. Set store.url on every node.");
+    }
+    (state.feature_level(super::command::TIERING) == 0)
+        .then_some("Tiered storage is available once every node of the cluster has been upgraded and is up.")
 }
 
 /// Whether every partition of this topic has a leader. A topic that has since been deleted counts as ready.

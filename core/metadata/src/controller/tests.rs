@@ -264,7 +264,7 @@ fn every_error_of_create_topics() {
         (
             with_config(topic("t", 1, 1), "remote.storage.enable", Some("true")),
             40,
-            "not supported by chronik",
+            "Set store.url on every node",
         ),
         (with_config(topic("t", 1, 1), "max.message.bytes", Some("33554433")), 40, "no more than 33554432"),
         (topic("t", 10_001, 1), 44, "Excessively large number of partitions per request."),

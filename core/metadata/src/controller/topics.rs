@@ -6,7 +6,7 @@ use chronik_core_config::broker::BrokerConfig;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, Source, topic_chain, topic_value};
 use chronik_core_config::tables::topic_configs;
 use chronik_core_config::tiering;
-use chronik_core_config::topic::check_together;
+use chronik_core_config::topic::{check_together, check_topic_config};
 use chronik_wal_format::types::NodeId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
@@ -191,8 +191,8 @@ fn plan_topic(
     if is_internal(name) {
         return plan_internal(topic, draft, context);
     }
-    let has_store = state.feature_level(crate::command::TIERING) > 0;
-    let configs = requested_configs(topic, has_store, &context.snapshot.layers, config_bytes_left)?;
+    let obstacle = super::tiering_obstacle(state, &context.snapshot.layers);
+    let configs = requested_configs(topic, obstacle, &context.snapshot.layers, config_bytes_left)?;
     if let Some(message) =
         configs.iter().find_map(|(name, value)| unsupported_config_error(state, name, value))
     {
@@ -251,7 +251,7 @@ fn plan_internal(
 
 fn requested_configs(
     topic: &CreatableTopic,
-    has_store: bool,
+    tiering_obstacle: Option<&str>,
     layers: &BrokerLayers,
     bytes_left: &mut usize,
 ) -> Result<ConfigMap, RowError> {
@@ -265,12 +265,11 @@ fn requested_configs(
             let message = "The total size of the config values in this request is too large.";
             RowError::new(ResponseError::PolicyViolation, message)
         })?;
-        let value = tiering::check_config(&config.name, value, has_store)
-            .map_err(|error| refuse(error.to_string()))?;
+        let value = check_topic_config(&config.name, value).map_err(|error| refuse(error.to_string()))?;
         configs.insert(config.name.to_string(), value);
     }
     check_together(&configs)
-        .and_then(|()| tiering::check_change(&ConfigMap::new(), &configs, layers))
+        .and_then(|()| tiering::check_change(&ConfigMap::new(), &configs, layers, tiering_obstacle))
         .map_err(|error| refuse(error.to_string()))?;
     Ok(configs)
 }

@@ -26,6 +26,7 @@ use super::groups::GroupRules;
 use super::names::is_internal;
 use super::security::SecurityState;
 use super::state::{Broker, Departed};
+use super::store::StoreState;
 
 pub use builder::SnapshotBuilder;
 
@@ -179,6 +180,10 @@ pub struct Snapshot {
     pub groups: Arc<GroupRules>,
     /// Whether `write.caching` has been set. If so, nodes that do not support write caching are rejected.
     pub has_write_caching: bool,
+    /// The level of [`crate::command::TIERING`]. Above 0, nodes that do not support it are rejected.
+    pub tiering_level: i16,
+    /// The restored topics and the tombstones of tiered storage.
+    pub store: StoreState,
     /// Users, ACLs, tokens and quotas.
     pub security: Arc<SecurityState>,
     /// The feature levels reported to clients.
@@ -223,6 +228,14 @@ impl Snapshot {
         let topic = self.topic(topic)?;
         let number = partition_for_group(key, i32::try_from(topic.partitions.len()).ok()?);
         Some((number, topic.partition(number)?))
+    }
+
+    /// Returns a topic that needs the object store, because it is tiered or was restored with its records.
+    #[must_use]
+    pub fn topic_in_store(&self) -> Option<&Arc<TopicView>> {
+        let is_replayed =
+            |topic: &TopicView| topic.config.cleanup_compact && self.store.restored.contains_key(&topic.id);
+        self.topics.values().find(|topic| topic.config.tiering.is_enabled || is_replayed(topic))
     }
 
     /// Returns the shard that hosts a Raft group on this node.

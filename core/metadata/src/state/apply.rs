@@ -10,7 +10,7 @@ use chronik_wal_format::types::{NodeId, PeerId, RaftIndex, Term};
 use uuid::Uuid;
 
 use super::{Change, Conflict, MetadataState, Partition, REQUESTS_KEPT_MAX, Topic, conflict};
-use crate::command::{ConfigScope, PartitionAssignment, Replica, RequestId};
+use crate::command::{ConfigScope, PartitionAssignment, Replica, RequestId, TIERING};
 use crate::names::collision_key;
 
 impl MetadataState {
@@ -59,6 +59,9 @@ impl MetadataState {
             self.collisions.remove(&key);
         }
         let topic = self.topics.remove(&name).expect("every id in `names` has its topic");
+        if self.feature_level(TIERING) > 0 {
+            self.store.topic_deleted(id);
+        }
         Ok(Change::TopicDeleted(topic))
     }
 

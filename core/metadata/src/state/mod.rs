@@ -24,6 +24,7 @@ use super::command::{
 use super::groups::GroupConfigs;
 use super::names::{collision_key, is_internal};
 use super::security::SecurityState;
+use super::store::StoreState;
 
 mod apply;
 mod difference;
@@ -163,6 +164,8 @@ pub enum Change {
     DrainingMarked(NodeId),
     /// Users, access control lists or quotas have changed.
     SecurityChanged,
+    /// The restored topics or the tombstones of tiered storage have changed.
+    StoreChanged,
     /// A feature's level changed.
     FeatureChanged(String),
     /// A forwarded request was completed.
@@ -188,6 +191,7 @@ pub struct MetadataState {
     pub(super) group_configs: Arc<GroupConfigs>,
     pub(super) features: Arc<BTreeMap<String, i16>>,
     pub(super) security: Arc<SecurityState>,
+    pub(super) store: StoreState,
     /// The highest ids used so far.
     pub(super) last_group: u64,
     pub(super) last_peer: u64,
@@ -356,6 +360,12 @@ impl MetadataState {
         self.feature_level(SECURITY) >= SECURITY_USED
     }
 
+    /// Returns the restored topics and the tombstones of tiered storage.
+    #[must_use]
+    pub fn store(&self) -> &StoreState {
+        &self.store
+    }
+
     /// The level of a feature; 0 when it is not set.
     #[must_use]
     pub fn feature_level(&self, name: &str) -> i16 {
@@ -454,6 +464,10 @@ impl MetadataState {
             Command::SetCredential { key, credential } => {
                 Arc::make_mut(&mut self.security).set_credential(key, credential.as_ref());
                 Ok(Change::SecurityChanged)
+            }
+            Command::ChangeStore { change } => {
+                self.store.apply(change);
+                Ok(Change::StoreChanged)
             }
             Command::CompleteRequest { request } => self.complete_request(*request),
         }

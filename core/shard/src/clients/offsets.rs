@@ -164,7 +164,7 @@ impl ClientRequests {
             special::EARLIEST => at(partition.log_start),
             special::EARLIEST_LOCAL => at(partition.local_start()),
             special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
-                match partition.objects().filter(|list| list.is_in_use()) {
+                match partition.objects().filter(|list| list.is_in_use() && !partition.is_compacted()) {
                     Some(list) if query.timestamp == special::LATEST_TIERED => at(list.end().plus(-1)),
                     Some(list) => at(list.end()),
                     None => Lookup::Known(OffsetAnswer::nothing()),

@@ -170,7 +170,10 @@ impl ClientRequests {
             Ok(term) => term,
             Err(outcome) => return Some(outcome),
         };
-        if let Err(code) = self.enough_replicas(context, item.group, acks) {
+        let is_restored =
+            context.partitions.get(&item.group).is_none_or(|partition| !partition.is_being_restored());
+        let restored = if is_restored { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
+        if let Err(code) = restored.and_then(|()| self.enough_replicas(context, item.group, acks)) {
             context.expect_gaps(item.group);
             return Some(ProduceOutcome::refused(code));
         }

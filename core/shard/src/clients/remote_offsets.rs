@@ -45,7 +45,7 @@ impl ClientRequests {
             }
             Err(Unavailable::Loading) => {
                 self.remote_searches.insert((query.group, request, item), from);
-                let timeout_ms = context.limits.tiering.map_or(0, |limits| limits.lookup_timeout_ms);
+                let timeout_ms = context.config.remote_list_offsets_request_timeout_ms.unsigned_abs();
                 let deadline_ms =
                     *self.search_deadlines.entry(request).or_insert(context.now.mono_ms + timeout_ms);
                 context.set_timer(deadline_ms, Timer::Offsets(request));

@@ -18,6 +18,7 @@
 //! - `formation.rs`: forming or joining Raft group 0
 //! - `registration.rs`: registering this node as a broker
 //! - `leaders.rs`: partition leaders and node reachability
+//! - `store.rs`: tiered storage and restores
 //! - `recency.rs`: metadata freshness
 //!
 //! Invariants: a snapshot is published at most once per step, and before the responses that depend on it.
@@ -38,6 +39,7 @@ mod refusals;
 pub mod registration;
 mod requests;
 mod state;
+mod store;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -186,7 +188,7 @@ impl ControllerHost {
         self.first_users = users;
     }
 
-    #[cfg(test)]
+    /// Returns the applied metadata.
     pub(crate) fn state(&self) -> &MetadataState {
         &self.state
     }

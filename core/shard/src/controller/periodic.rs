@@ -2,7 +2,7 @@
 //! active controller, membership changes of the metadata quorum.
 
 use chronik_core_config::topic::is_compacting;
-use chronik_net_codec::peer_protocol::{GROUPS_FROM, VERSION_MAX};
+use chronik_net_codec::peer_protocol::{GROUPS_FROM, TIERING_FROM, VERSION_MAX};
 use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
 use chronik_wal::types::{PeerId, RaftGroupId};
@@ -85,11 +85,11 @@ impl ControllerHost {
         if are_all_up && plan.commands.is_empty() && oldest >= GROUPS_FROM {
             plan = controller.plan_features(oldest, is_compacting(&policy));
         }
-        if plan.commands.is_empty() && context.limits.tiering.is_some() {
-            plan = controller.plan_tiering();
-        }
         if !plan.commands.is_empty() {
             self.submit_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
+        }
+        if are_all_up && oldest >= TIERING_FROM && context.limits.tiering.is_some() {
+            self.enable_tiering(context);
         }
     }
 

@@ -4,6 +4,7 @@ use chronik_core_metadata::command::RequestId;
 use chronik_core_metadata::controller::mutations::MutationQuota;
 use chronik_core_metadata::controller::{Plan, PlanContext};
 use chronik_core_metadata::state::Broker;
+use chronik_net_codec::tags;
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
 
@@ -104,9 +105,14 @@ impl ControllerHost {
             ControllerRequest::RemoveVoter(request) => {
                 controller.plan_voter_removal(request, &context).map(ControllerReply::RemoveVoter)
             }
-            ControllerRequest::UpdateFeatures(request, version) => controller
-                .plan_feature_updates(request, *version, &context)
-                .map(ControllerReply::UpdateFeatures),
+            ControllerRequest::UpdateFeatures(request, version) => {
+                match request.unknown_tagged_fields.get(&tags::RESTORE) {
+                    Some(json) => super::store::plan_restore(controller, json, snapshot),
+                    None => controller
+                        .plan_feature_updates(request, *version, &context)
+                        .map(ControllerReply::UpdateFeatures),
+                }
+            }
             ControllerRequest::CreateAcls(request) => {
                 controller.plan_create_acls(request, &context).map(ControllerReply::CreateAcls)
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_coordinator::modern::Renewal;
 use chronik_core_coordinator::records::{Record, RecordError};
@@ -155,6 +156,13 @@ impl Coordinators<GroupCoordinator> {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         host.coordinator.share_answered(answer, context.now.mono_ms, context.now.wall_ms);
         self.busy.insert(group);
+    }
+
+    /// Returns the key and the value of each offset's record, or `None` unless the coordinator is active.
+    pub(crate) fn offset_records(&self, partition: RaftGroupId) -> Option<Vec<Bytes>> {
+        let host = self.hosts.get(&partition).filter(|host| host.coordinator.is_active())?;
+        let records = host.coordinator.committed_offset_records();
+        Some(records.flat_map(|record| [record.key, record.value.unwrap_or_default()]).collect())
     }
 
     /// Applies changed broker configs.

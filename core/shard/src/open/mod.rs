@@ -215,7 +215,7 @@ impl Shard {
             changed: Changed::default(),
             memory: MemoryUse::default(),
             space: Default::default(),
-            remote: Default::default(),
+            remote: crate::remote::Remote::new(seed.budgets.clone()),
             stopping: Stopping::No,
             out: super::Outputs::default(),
         };

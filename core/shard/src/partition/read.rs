@@ -69,6 +69,9 @@ impl Partition {
         if let Err(code) = check_epoch(item.current_epoch, term) {
             return Source::Done(FetchOutcome::refused(code));
         }
+        if self.is_being_restored() {
+            return Source::Done(FetchOutcome::refused(ErrorCode::KafkaStorageError));
+        }
         let mut outcome = self.bounds();
         if let Some(diverging) = self.diverging(item, log_end_offset) {
             outcome.diverging = Some(diverging);

@@ -8,7 +8,8 @@
 //! ignores a log start that a leader has sent outside the Raft log.
 
 use bytes::Bytes;
-use chronik_wal::entry::{EntryKind, LogEntry};
+use chronik_core_metadata::store::PartitionStart;
+use chronik_wal::entry::{EntryKind, LogEntry, LogStart};
 use chronik_wal::epochs::EpochTable;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{Checkpoint, Directory, FormatError, ObjectList, TieredChange};
@@ -32,7 +33,44 @@ pub struct Tiered {
     pub(crate) verified: KafkaOffset,
 }
 
+/// The largest offset at which a partition may be restored, which leaves room for new records.
+const RESTORED_OFFSET_MAX: KafkaOffset = KafkaOffset(1 << 61);
+
+/// Returns the Raft snapshot with which a restored partition begins: its log start, without a term, and its
+/// data. Returns `None` if `start` is invalid.
+pub(crate) fn restored_state(start: &PartitionStart) -> Option<(LogStart, Bytes)> {
+    let (index, log_start) = (RaftIndex(1), start.log_start);
+    let at = |offset| LogStart { index, offset, base_offset: offset, ..LogStart::default() };
+    let Some(list) = ObjectList::from_bytes(&start.list()?).ok()? else {
+        return (KafkaOffset(0)..RESTORED_OFFSET_MAX)
+            .contains(&log_start)
+            .then(|| (at(log_start), Bytes::new()));
+    };
+    let is_valid = (list.rows().first()?.from..=list.local_start()).contains(&log_start)
+        && list.replay_end() <= list.end()
+        && list.end() < RESTORED_OFFSET_MAX;
+    let raft_start = at(list.local_start());
+    is_valid
+        .then(|| (raft_start, Checkpoint { index, log_start, list, epochs: Vec::new() }.encode_before(&[])))
+}
+
 impl Partition {
+    /// Returns whether records are still being copied from the store to this partition's log, after a restore.
+    #[must_use]
+    pub fn is_being_restored(&self) -> bool {
+        self.objects().is_some_and(|list| self.high_watermark < list.replay_end())
+    }
+
+    /// Returns whether some retained records may be in the store only.
+    pub(crate) fn depends_on_store(&self) -> bool {
+        self.objects().is_some_and(|list| list.local_start() > self.log_start)
+    }
+
+    /// Returns whether retention applies to the objects. Otherwise they are only a backup.
+    pub(crate) fn is_retained_in_store(&self) -> bool {
+        self.config.tiering.is_enabled || self.depends_on_store()
+    }
+
     /// Returns the partition's object list, if it has one.
     #[must_use]
     pub fn objects(&self) -> Option<&ObjectList> {

@@ -78,7 +78,9 @@ pub(crate) struct Cache {
     bytes: u64,
     /// Bytes of the slots that are loading or have never been read.
     unread_bytes: u64,
-    /// Partitions whose readers wait for memory.
+    /// Bytes of loaded slots that were removed without having been read.
+    unused_bytes: u64,
+    /// Partitions whose readers wait for memory or for the rate limit.
     starved: BTreeSet<RaftGroupId>,
     /// Partitions whose readers should try again.
     pub(crate) woken: BTreeSet<RaftGroupId>,
@@ -88,6 +90,15 @@ impl Cache {
     /// Returns the bytes that are cached or being loaded, and the number of slots that hold them.
     pub(crate) fn usage(&self) -> (u64, usize) {
         (self.bytes, self.slots.len() - self.failed.len())
+    }
+
+    pub(crate) fn unused_bytes(&self) -> u64 {
+        self.unused_bytes
+    }
+
+    /// Wakes the readers that wait for memory or for the rate limit.
+    pub(crate) fn wake_starved(&mut self) {
+        self.woken.append(&mut self.starved);
     }
 
     pub(super) fn unread_bytes(&self) -> u64 {
@@ -136,7 +147,7 @@ impl Cache {
             let bytes = std::mem::take(&mut slot.bytes);
             (self.bytes, self.unread_bytes) = (self.bytes - bytes, self.unread_bytes - bytes);
             self.failed.insert((now_ms + FAILURE_KEPT_MS, key));
-            self.woken.append(&mut self.starved);
+            self.wake_starved();
         } else {
             slot.evictable_at_ms = Some(now_ms + UNREAD_KEPT_MS);
             self.evictable.insert((now_ms + UNREAD_KEPT_MS, key));
@@ -152,7 +163,7 @@ impl Cache {
         self.evictable.insert((now_ms, key));
         if !std::mem::replace(&mut slot.is_read, true) {
             self.unread_bytes -= slot.bytes;
-            self.woken.append(&mut self.starved);
+            self.wake_starved();
         }
     }
 
@@ -170,7 +181,7 @@ impl Cache {
             self.remove(key);
             self.woken.insert(key.group);
         }
-        self.woken.append(&mut self.starved);
+        self.wake_starved();
     }
 
     fn remove(&mut self, key: Key) {
@@ -178,6 +189,7 @@ impl Cache {
         self.bytes -= slot.bytes;
         if !slot.is_read {
             self.unread_bytes -= slot.bytes;
+            self.unused_bytes += slot.bytes;
         }
         if let Some(at_ms) = slot.evictable_at_ms {
             self.evictable.remove(&(at_ms, key));

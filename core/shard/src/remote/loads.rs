@@ -40,7 +40,7 @@ impl ShardContext {
     }
 
     /// Starts loading consecutive blocks, none of which is in the cache. `near` is any key of the partition.
-    /// Returns false if there is no memory for them.
+    /// Returns false if there is no memory for them, or the rate limit is reached.
     pub(super) fn load_blocks(
         &mut self,
         near: Key,
@@ -64,7 +64,11 @@ impl ShardContext {
 
     fn reserve(&mut self, group: RaftGroupId, bytes: u64, is_read_ahead: bool) -> bool {
         let bytes_max = self.limits.tiering.map_or(0, |limits| limits.cache_bytes_max);
-        let has_room = self.remote.cache.make_room(bytes, bytes_max, self.now.mono_ms);
+        let has_room = self.is_within_rate(|budgets| &budgets.loaded)
+            && self.remote.cache.make_room(bytes, bytes_max, self.now.mono_ms);
+        if let Some(rate) = self.config.remote_log_manager_fetch_max_bytes_per_second.filter(|_| has_room) {
+            self.remote.budgets.loaded.charge(bytes, rate, self.now.mono_ms);
+        }
         if !has_room && !is_read_ahead {
             self.remote.cache.wait_for_room(group);
         }
@@ -72,7 +76,7 @@ impl ShardContext {
     }
 
     fn get(&mut self, group: RaftGroupId, object: &ObjectKey, range: Range<u64>, wanted: Wanted) {
-        let path = self.partitions[&group].directory().object(object);
+        let path = self.object_path(group, object);
         // A block that covers only a gap in the offsets is empty, but stores reject an empty range.
         let range = range.start..range.end.max(range.start + 1);
         self.ask_store(StoreOwner::Load(Load(wanted)), StoreRequest::Get(path, range));

@@ -17,17 +17,22 @@ mod loads;
 mod reading;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
 
+use chronik_core_config::broker::BrokerConfig;
 use chronik_text::rate_limit::LogRateLimit;
-use chronik_wal::tiered::{StoreError, StoreRequest};
+use chronik_wal::tiered::{ObjectKey, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::RaftGroupId;
 
 use self::cache::Cache;
 use self::loads::Load;
 pub(crate) use self::reading::RemoteBatches;
-use crate::JobId;
 use crate::context::ShardContext;
-use crate::tiering::Task;
+use crate::partition::Partition;
+use crate::replication::{Budget, Budgets};
+use crate::tiering::{Step, Task};
+use crate::{JobId, Timer};
 
 /// The sizes and times of tiered storage on one shard.
 #[derive(Clone, Copy, Debug)]
@@ -48,8 +53,8 @@ pub struct TieringLimits {
     pub get_bytes_max: u64,
     /// Reads fail with KAFKA_STORAGE_ERROR once the store has been failing for this long.
     pub failure_ms: u64,
-    /// A lookup by timestamp fails with REQUEST_TIMED_OUT after this time.
-    pub lookup_timeout_ms: u64,
+    /// Time after which a directory is swept again, for the uploads that arrived after the last sweep.
+    pub sweep_interval_ms: u64,
 }
 
 impl Default for TieringLimits {
@@ -63,7 +68,7 @@ impl Default for TieringLimits {
             cache_bytes_max: 128 << 20,
             get_bytes_max: 8 << 20,
             failure_ms: 30_000,
-            lookup_timeout_ms: 30_000,
+            sweep_interval_ms: 24 * 3_600_000,
         }
     }
 }
@@ -86,31 +91,151 @@ pub(crate) enum StoreOwner {
     Task(RaftGroupId, Task),
 }
 
+/// A request in flight.
+#[derive(Debug)]
+pub(crate) struct Pending {
+    owner: StoreOwner,
+    operation: usize,
+    put_bytes: u64,
+    pub(crate) sent_at_ms: u64,
+}
+
+/// A shard's use of the store since startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StoreCounters {
+    /// Completed requests, in the order of [`StoreRequest::OPERATIONS`].
+    pub requests: [u64; StoreRequest::OPERATIONS.len()],
+    /// Failed requests, in the same order.
+    pub errors: [u64; StoreRequest::OPERATIONS.len()],
+    /// Bytes of successful PUT requests.
+    pub uploaded_bytes: u64,
+    /// Bytes of successful GET requests.
+    pub loaded_bytes: u64,
+    /// Bytes of batches that were read from the cache.
+    pub served_bytes: u64,
+    /// Bytes that were evicted from the cache without having been read.
+    pub unused_bytes: u64,
+    /// Reads that found their block in the cache.
+    pub cache_hits: u64,
+    /// Reads that had to start loading their block.
+    pub cache_misses: u64,
+}
+
 /// The requests in flight and the cache.
 #[derive(Default)]
 pub(crate) struct Remote {
-    pub(crate) requests: BTreeMap<JobId, StoreOwner>,
+    pub(crate) requests: BTreeMap<JobId, Pending>,
     pub(crate) cache: Cache,
+    pub(crate) budgets: Arc<Budgets>,
+    pub(crate) counters: StoreCounters,
+    /// The time and the description of the latest failure.
+    pub(crate) last_failure: Option<(u64, String)>,
     /// The times of the first and the last failure since a load last succeeded.
     failing_ms: Option<(u64, u64)>,
     warnings: LogRateLimit,
+}
+
+impl Remote {
+    pub(crate) fn new(budgets: Arc<Budgets>) -> Self {
+        Self { budgets, ..Self::default() }
+    }
+
+    /// Counts the result of a request, and returns the request's purpose.
+    pub(crate) fn finish(
+        &mut self,
+        id: JobId,
+        result: &Result<StoreResponse, StoreError>,
+    ) -> Option<StoreOwner> {
+        let Pending { owner, operation, put_bytes, .. } = self.requests.remove(&id)?;
+        self.counters.requests[operation] += 1;
+        match result {
+            Ok(StoreResponse::Data(data)) => self.counters.loaded_bytes += data.len() as u64,
+            Ok(_) => self.counters.uploaded_bytes += put_bytes,
+            // This is the expected answer.
+            Err(StoreError::NotFound)
+                if matches!(owner, StoreOwner::Task(_, Task::Identity(Step::FindTakeOver))) => {}
+            Err(_) => self.counters.errors[operation] += 1,
+        }
+        Some(owner)
+    }
 }
 
 impl ShardContext {
     /// Sends a request to the store. The result comes back as an event.
     pub(crate) fn ask_store(&mut self, owner: StoreOwner, request: StoreRequest) {
         let id = JobId(self.number());
-        self.remote.requests.insert(id, owner);
+        let put_bytes = match &request {
+            StoreRequest::Put(_, body) => body.iter().map(|part| part.len() as u64).sum(),
+            _ => 0,
+        };
+        let pending =
+            Pending { owner, operation: request.operation(), put_bytes, sent_at_ms: self.now.mono_ms };
+        self.remote.requests.insert(id, pending);
         self.out.store.push((id, request));
     }
 
-    /// Logs a failed operation on a partition's objects, with a rate limit.
+    /// Returns the path of `name` in this cluster's directory.
+    pub(crate) fn own_path(&self, name: impl Display) -> String {
+        format!("{}/{name}", self.snapshot.cluster_id.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the path of a partition's object. An object from before a restore is in its old cluster's
+    /// directory.
+    pub(crate) fn object_path(&self, group: RaftGroupId, key: &ObjectKey) -> String {
+        let partition = &self.partitions[&group];
+        let restored = self.snapshot.store.restored.get(&partition.name.topic_id);
+        let path = partition.directory().object(key);
+        match restored.and_then(|topic| topic.origin_of(partition.name.index, key.id.term)) {
+            Some(origin) => format!("{}/{path}", origin.cluster),
+            None => self.own_path(path),
+        }
+    }
+
+    /// Returns whether a compacted partition's records are copied to the store, so that it can be restored.
+    pub(crate) fn backs_up(&self, partition: &Partition) -> bool {
+        self.limits.tiering.is_some()
+            && self.snapshot.tiering_level > 0
+            && partition.is_compacted()
+            && !partition.config.tiering.is_copy_disabled
+            && !partition.depends_on_store()
+    }
+
+    /// Returns whether a rate limit lets more bytes pass now. Otherwise sets a timer for when it will.
+    pub(crate) fn is_within_rate(&mut self, budget: fn(&Budgets) -> &Budget) -> bool {
+        let (free_at_ms, now_ms) = (budget(&self.remote.budgets).free_at_ms(), self.now.mono_ms);
+        // A later time needs no timer yet, because the periodic tasks check again every second.
+        if (now_ms + 1..=now_ms + 1_000).contains(&free_at_ms) {
+            self.set_timer(free_at_ms, Timer::StoreRate);
+        }
+        free_at_ms <= now_ms
+    }
+
+    /// Clears the charges that were made at a rate that no longer applies.
+    pub(crate) fn store_rates_changed(&self, before: &BrokerConfig) {
+        let rates = |config: &BrokerConfig| {
+            (
+                config.remote_log_manager_copy_max_bytes_per_second,
+                config.remote_log_manager_fetch_max_bytes_per_second,
+            )
+        };
+        if rates(before) != rates(&self.config) {
+            self.remote.budgets.uploaded.forget();
+            self.remote.budgets.loaded.forget();
+        }
+    }
+
+    /// Records a failed operation on a partition's objects, and logs it with a rate limit.
     pub(crate) fn store_failed(&mut self, group: RaftGroupId, operation: &str, error: &StoreError) {
-        if let Some(partition) = self.partitions.get(&group)
-            && self.remote.warnings.is_due_at(self.now.mono_ms)
-        {
-            let (topic, partition) = (&*partition.name.topic, partition.name.index);
-            tracing::warn!(topic, partition, %error, "tiered storage: cannot {operation}; retrying");
+        self.remote.last_failure = Some((self.now.mono_ms, format!("cannot {operation}: {error}")));
+        if self.remote.warnings.is_due_at(self.now.mono_ms) {
+            let name = self
+                .partitions
+                .get(&group)
+                .filter(|_| group != RaftGroupId::METADATA)
+                .map(|found| &found.name);
+            let (topic, partition) = name.map(|name| (&*name.topic, name.index)).unzip();
+            let store = self.limits.store_url.as_deref();
+            tracing::warn!(store, topic, partition, %error, "tiered storage: cannot {operation}; retrying");
         }
     }
 }

@@ -115,13 +115,15 @@ impl ShardContext {
             Some((key, from, Content::Block(block))) => {
                 let block = block.clone();
                 self.remote.cache.mark_read(key, self.now.mono_ms);
+                self.remote.counters.cache_hits += 1;
                 Ok((key, from, block))
             }
             Some((.., content)) => Err(unavailable(content)),
             None => {
                 let footer = self.footer_at(group, offset)?;
                 let block = footer.block_at(offset);
-                self.load_blocks(at, footer, block..block + 1, false);
+                let is_loading = self.load_blocks(at, footer, block..block + 1, false);
+                self.remote.counters.cache_misses += u64::from(is_loading);
                 Err(Unavailable::Loading)
             }
         }
@@ -158,6 +160,7 @@ impl ShardContext {
         let overlaps =
             |aborted: &&AbortedTransaction| aborted.first_offset < next && aborted.last_offset >= from;
         let aborted = block.aborted.iter().filter(overlaps).copied().collect();
+        self.remote.counters.served_bytes += (end - start) as u64;
         Ok(RemoteBatches { data: block.data.slice(start..end), next, aborted })
     }
 
@@ -165,9 +168,16 @@ impl ShardContext {
     /// half of the cache, so that requested blocks still fit.
     fn read_ahead(&mut self, mut at: Key) {
         let Some(limits) = self.limits.tiering else { return };
-        let end = self.partitions[&at.group].local_start();
+        let partition = &self.partitions[&at.group];
+        let end = partition
+            .objects()
+            .map(|list| list.replay_end())
+            .unwrap_or_default()
+            .max(partition.local_start());
         let mut window = limits.get_bytes_max * GETS_AHEAD_MAX;
-        let wanted = limits.get_bytes_max.min(limits.cache_bytes_max / 4);
+        // With a rate limit, a large GET would make all other readers wait.
+        let rate = self.config.remote_log_manager_fetch_max_bytes_per_second.unwrap_or(u64::MAX);
+        let wanted = limits.get_bytes_max.min(limits.cache_bytes_max / 4).min(rate / 4);
         while at.next < end && window >= limits.get_bytes_max {
             if let Some((key, ..)) = self.slot_at(at) {
                 (at, window) = (key, window.saturating_sub(limits.block_bytes as u64));

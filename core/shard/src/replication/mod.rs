@@ -18,7 +18,7 @@ use std::sync::Arc;
 use chronik_wal::types::RaftGroupId;
 
 pub(super) use self::messages::replaced_replicas;
-pub use self::throttle::Budgets;
+pub use self::throttle::{Budget, Budgets};
 
 use self::balance::Balance;
 use self::catch_up::CatchUp;

@@ -97,6 +97,10 @@ pub struct Budgets {
     sent: Budget,
     /// The budget for bytes received as a follower.
     taken: Budget,
+    /// The budget for uploads to the object store.
+    pub(crate) uploaded: Budget,
+    /// The budget for reads from the object store.
+    pub(crate) loaded: Budget,
 }
 
 /// The leader's state for a throttled member.

@@ -168,10 +168,19 @@ impl Storage {
         let keys_bytes = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs();
         let keys_bytes = keys_bytes / u64::from(context.shard_count);
         let keys_bytes = keys_bytes.min(context.limits.compaction_bytes_max).max(KEYS_BYTES_MIN);
+        // The backup may have an older value of the key, so it must get the tombstone too.
+        let backed_up = match context.backs_up(partition) && !is_planted(Bug::TombstoneNotBackedUp) {
+            true => partition.objects().map(|list| list.end()).unwrap_or_default(),
+            false => KafkaOffset(i64::MAX),
+        };
         let policy = CompactionPolicy {
             segment_bytes: partition.config.segment_bytes,
             delete_retention_ms: i64::try_from(partition.config.delete_retention_ms).unwrap_or(i64::MAX),
-            tombstones_end: if early { KafkaOffset(i64::MAX) } else { partition.compacted_everywhere },
+            tombstones_end: if early {
+                KafkaOffset(i64::MAX)
+            } else {
+                partition.compacted_everywhere.min(backed_up)
+            },
             producers: partition.producers.oldest_batches(),
             aborted: partition.producers.aborted_by_producer(),
             keys_bytes_max: usize::try_from(keys_bytes).unwrap_or(usize::MAX),

@@ -56,11 +56,16 @@ fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
     let wall_ms = context.now.wall_ms;
     let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
     let Some(partition) = context.partitions.get_mut(&group) else { return };
-    if !leads || partition.trimming || group == RaftGroupId::METADATA || !partition.config.cleanup_delete {
+    if !leads
+        || partition.trimming
+        || partition.is_being_restored()
+        || group == RaftGroupId::METADATA
+        || !partition.config.cleanup_delete
+    {
         return;
     }
     // The objects are older than the segments, so `tiering/retention.rs` decides for both.
-    if partition.objects().is_some_and(|list| !list.rows().is_empty()) {
+    if partition.objects().is_some_and(|list| !list.rows().is_empty()) && partition.is_retained_in_store() {
         return;
     }
     let config = &partition.config;

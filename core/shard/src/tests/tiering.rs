@@ -9,7 +9,7 @@ use chronik_core_metadata::names::SHARE_STATE;
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
 use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
+use chronik_wal::tiered::{ObjectKey, Selector, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
 
 use super::*;
@@ -41,6 +41,11 @@ impl MemoryStore {
         Some(Event::StoreDone(id, self.execute(request)))
     }
 
+    /// Returns the objects that hold records.
+    fn records(&self) -> impl Iterator<Item = (&String, &Bytes)> {
+        self.objects.iter().filter(|(path, _)| path.rsplit('/').next().and_then(ObjectKey::parse).is_some())
+    }
+
     fn execute(&mut self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
         let object = |path: &str| self.objects.get(path).ok_or(StoreError::NotFound);
         match request {
@@ -52,10 +57,12 @@ impl MemoryStore {
             }
             StoreRequest::Put(path, body) => drop(self.objects.insert(path, body.concat().into())),
             StoreRequest::Delete(path) => drop(self.objects.remove(&path)),
-            StoreRequest::Sweep(directory, garbage) => {
-                let prefix = format!("{directory}/");
-                self.objects
-                    .retain(|path, _| !path.strip_prefix(&prefix).is_some_and(|name| garbage.includes(name)));
+            StoreRequest::Sweep(directory, selection) => {
+                let (prefix, mut selector) = (format!("{directory}/"), Selector::new(selection));
+                let names = self.objects.keys().filter_map(|path| selector.next(path.strip_prefix(&prefix)?));
+                for name in names.collect::<Vec<_>>() {
+                    self.objects.remove(&format!("{prefix}{name}"));
+                }
             }
         }
         Ok(StoreResponse::Done)
@@ -73,6 +80,7 @@ fn tiered() -> (Rig, RaftGroupId) {
         upload_interval_ms: 2_000,
         ..TieringLimits::default()
     });
+    setup.configs.insert("remote.log.storage.system.enable".into(), "true".into());
     setup.configs.insert("log.retention.check.interval.ms".into(), "1000".into());
     setup.configs.insert("share.coordinator.state.topic.num.partitions".into(), "1".into());
     let mut rig = Rig::with(setup);
@@ -133,7 +141,12 @@ fn a_cold_read_loads_each_byte_once_and_an_idle_partition_costs_nothing() {
     rig.advance(60_000);
     (rig.store.request_count, rig.store.loaded_bytes) = (0, 0);
     rig.advance(60_000);
-    assert_eq!((rig.store.request_count, rig.shard.remote_cache_usage()), (0, (0, 0)));
+    assert_eq!(
+        (rig.store.request_count, rig.shard.remote_cache_usage()),
+        (2, (0, 0)),
+        "only the identity check"
+    );
+    rig.store.request_count = 0;
     consume(&mut rig, group);
     let (requests, loaded) = (rig.store.request_count, rig.store.loaded_bytes);
     assert!(loaded <= 68 * RECORD_BYTES * 11 / 10, "{loaded} bytes");
@@ -173,7 +186,8 @@ fn a_stalled_store_delays_neither_producers_nor_local_reads_nor_a_shutdown() {
 fn a_missing_or_corrupt_object_is_a_storage_error_until_it_is_back() {
     let (mut rig, group) = tiered();
     rig.advance(60_000);
-    let (path, object) = rig.store.objects.pop_first().expect("the first object");
+    let path = rig.store.records().next().expect("the first object").0.clone();
+    let object = rig.store.objects.remove(&path).expect("it exists");
     let mut flipped = object.to_vec();
     flipped[7] ^= 1;
     for replacement in [None, Some(flipped.into())] {
@@ -189,7 +203,7 @@ fn a_missing_or_corrupt_object_is_a_storage_error_until_it_is_back() {
 #[test]
 fn retention_and_disabling_delete_objects() {
     let (mut rig, group) = tiered();
-    let stored_bytes = |rig: &Rig| rig.store.objects.values().map(Bytes::len).sum::<usize>();
+    let stored_bytes = |rig: &Rig| rig.store.records().map(|(_, object)| object.len()).sum::<usize>();
     rig.set_config("retention.bytes", "2000000");
     rig.advance(5_000);
     let log_start = offsets(&mut rig, group)[0];

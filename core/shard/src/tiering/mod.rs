@@ -7,12 +7,21 @@
 //! `upload` builds and uploads objects, `retention` decides what leaves the disks and the list, `sweep`
 //! deletes objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
 //!
+//! `identity` checks that the store is the right one, and `deleted` empties the directories of deleted topics.
+//! `backups` copies the metadata and the committed offsets for a restore. Compacted partitions are uploaded
+//! for that purpose too, but never leave the disks; `replay` fills them after a restore.
+//!
 //! Each partition is examined as a whole whenever something about it has changed, and every second. Failed
 //! requests need no timers of their own for that reason.
 //!
 //! Invariant: a former leader needs no fencing. It uploads only committed records, and its keys contain its
 //! term. It cannot commit new entries. It deletes only objects that no later leader can need.
 
+mod backups;
+mod deleted;
+mod figures;
+mod identity;
+mod replay;
 mod retention;
 mod sweep;
 mod upload;
@@ -20,11 +29,19 @@ mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core_metadata::command::TIERING_IDENTIFIED;
+use chronik_core_metadata::store::StoreChange;
 use chronik_raft::driver::Proposal;
+use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::EntryKind;
-use chronik_wal::tiered::{Garbage, ObjectKey, Row, StoreError, StoreResponse, TieredChange, TieredEntry};
+use chronik_wal::tiered::{Garbage, Row, StoreError, StoreResponse, TieredChange, TieredEntry};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
+use self::backups::Backups;
+use self::deleted::{DeletedTopics, Purge};
+pub use self::figures::{PartitionObjects, TieringFigures};
+use self::identity::Identity;
+pub(crate) use self::identity::Step;
 use self::retention::Retention;
 use self::sweep::Sweeper;
 pub use self::upload::{BlockJob, ReadBlock};
@@ -40,13 +57,16 @@ const RETRY_MS: u64 = 500;
 pub(crate) enum Task {
     /// The upload of an object, whose path is kept for the case that the partition is gone by then.
     Upload(Row, String),
-    /// The deletion of an object that no entry will name. If it fails, retention deletes the object later.
+    /// A deletion that is not repeated if it fails, because a later sweep includes it.
     Discard,
     /// The check of an object, after which the segments below the offset may be deleted.
     Verify(Row, KafkaOffset),
-    /// The upload of a start marker, which precedes a sweep.
-    Mark(Term, Garbage),
-    Sweep(Term, Garbage),
+    /// A request of a sweep, and the directories that are still to be swept after it.
+    Sweep(Term, Garbage, Vec<String>),
+    Identity(Step),
+    /// The upload of a backup, with the leader's term and the log's high watermark.
+    Backup(Term, KafkaOffset),
+    Purge(Purge),
 }
 
 /// The state of a partition that this shard leads. It lasts for one term.
@@ -73,25 +93,39 @@ pub(super) struct Tiering {
     sending_bytes: u64,
     /// Earliest time of each partition's next HEAD request; `u64::MAX` while one is in flight.
     verifying: BTreeMap<RaftGroupId, u64>,
+    identity: Identity,
+    backups: Backups,
+    deleted: DeletedTopics,
 }
 
-fn is_tiered(partition: &Partition) -> bool {
-    partition.config.tiering.is_enabled || partition.tiered.is_some()
+fn is_tiered(context: &ShardContext, partition: &Partition) -> bool {
+    partition.config.tiering.is_enabled || partition.tiered.is_some() || context.backs_up(partition)
 }
 
 impl Tiering {
     /// Called when a partition has new entries or a new leader, or when a load for it has ended.
     pub(super) fn partition_touched(&mut self, context: &ShardContext, group: RaftGroupId) {
-        if context.partitions.get(&group).is_some_and(is_tiered) {
+        if context.partitions.get(&group).is_some_and(|partition| is_tiered(context, partition)) {
             self.changed.insert(group);
         }
     }
 
     /// Schedules every tiered partition. Called every second.
-    pub(super) fn tick(&mut self, context: &ShardContext) {
-        let tiered = context.partitions.iter().filter(|(_, partition)| is_tiered(partition));
+    pub(super) fn tick(&mut self, context: &mut ShardContext) {
+        if self.identity.may_write() && context.serves() {
+            self.deleted.proceed(context);
+        }
+        let tiered = context.partitions.iter().filter(|(_, partition)| is_tiered(context, partition));
         self.changed.extend(tiered.map(|(group, _)| group).chain(self.led.keys()));
         self.verifying.retain(|_, until_ms| *until_ms > context.now.mono_ms);
+    }
+
+    /// Takes what the controller should record, if there is anything: whether this shard has written the
+    /// identity object, and the progress with deleted topics.
+    pub(super) fn take_progress(&mut self, context: &ShardContext) -> Option<(bool, Vec<StoreChange>)> {
+        let is_identified = self.identity.is_written && context.snapshot.tiering_level < TIERING_IDENTIFIED;
+        let changes = std::mem::take(&mut self.deleted.changes);
+        (is_identified || !changes.is_empty()).then_some((is_identified, changes))
     }
 
     /// Does the work that is due. Returns the partitions whose segments may now be deleted.
@@ -100,19 +134,24 @@ impl Tiering {
         if !context.serves() {
             return shortened;
         }
+        self.identity.proceed(context);
         for group in std::mem::take(&mut self.changed) {
             self.verify(context, group);
             self.lead(context, group);
             let partition = context.partitions.get(&group);
             shortened.extend(partition.filter(|p| p.deletable_below() > p.local_start()).map(|_| group));
         }
-        self.start_cut(context);
+        self.proceed_cut(context);
         shortened
     }
 
     fn lead(&mut self, context: &mut ShardContext, group: RaftGroupId) {
-        let term =
-            context.led(group).ok().filter(|(partition, _)| is_tiered(partition)).map(|(_, term)| term);
+        let term = match (context.driver.leadership(group), context.partitions.get(&group)) {
+            (Some(Leadership::Leader { term }), Some(partition)) if is_tiered(context, partition) => {
+                Some(term)
+            }
+            _ => None,
+        };
         self.due.remove(&group);
         if self.led.get(&group).is_some_and(|led| Some(led.term) != term)
             && let Some(led) = self.led.remove(&group)
@@ -121,10 +160,16 @@ impl Tiering {
         }
         let Some(term) = term else { return };
         let led = self.led.entry(group).or_insert_with(|| Led { term, ..Led::default() });
+        if context.partitions[&group].is_being_restored() {
+            return replay::proceed(context, group, term);
+        }
         led.uploads.proceed(context, group, &mut self.sending_bytes);
         led.retention.proceed(context, group, term);
-        led.sweeper.proceed(context, group, term);
-        self.due.extend(led.uploads.due_since_ms(context, group).map(|since_ms| (group, since_ms)));
+        let due_since_ms = led.uploads.due_since_ms(context, group);
+        if self.identity.may_write() {
+            led.sweeper.proceed(context, group, term);
+            self.due.extend(due_since_ms.map(|since_ms| (group, since_ms)));
+        }
     }
 
     /// Handles the result of a background request.
@@ -146,12 +191,14 @@ impl Tiering {
             }
             Task::Discard => {}
             Task::Verify(row, below) => self.verified(context, group, &row, below, result),
-            Task::Mark(term, garbage) | Task::Sweep(term, garbage) => {
+            Task::Sweep(term, garbage, directories) => {
                 if let Some(led) = led.filter(|led| led.term == term) {
-                    let is_marker = matches!(task, Task::Mark(..));
-                    led.sweeper.request_done(context, group, term, garbage, is_marker, result.map(drop));
+                    led.sweeper.request_done(context, group, term, garbage, directories, result.map(drop));
                 }
             }
+            Task::Identity(step) => self.identity.request_done(context, step, result.map(drop)),
+            Task::Backup(term, offset) => self.backup_done(context, group, (term, offset), result.map(drop)),
+            Task::Purge(purge) => self.deleted.request_done(context, purge, result.map(drop)),
         }
     }
 }
@@ -165,8 +212,4 @@ fn entry_for(context: &ShardContext, change: TieredChange) -> TieredEntry {
 fn propose(context: &mut ShardContext, group: RaftGroupId, entry: &TieredEntry) -> Option<RaftIndex> {
     let proposal = Proposal { kind: EntryKind::Tiered, data: entry.encode() };
     context.driver.propose(group, proposal).ok().map(|(index, _)| index)
-}
-
-fn path_of(context: &ShardContext, group: RaftGroupId, key: &ObjectKey) -> String {
-    context.partitions[&group].directory().object(key)
 }

@@ -8,11 +8,12 @@
 //! down.
 
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::tiered::{ObjectId, Row, TieredChange};
+use chronik_wal::tiered::{ObjectId, ObjectList, Row, TieredChange};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
 use super::{entry_for, propose};
 use crate::context::ShardContext;
+use crate::partition::Partition;
 use crate::remote::Unavailable;
 
 /// The retention state of one partition.
@@ -26,19 +27,46 @@ pub(super) struct Retention {
     oldest: Option<Row>,
 }
 
+/// Returns whether a partition's objects are to be given up.
+fn must_clear(context: &ShardContext, partition: &Partition, list: &ObjectList) -> bool {
+    if partition.config.tiering.is_enabled {
+        return false;
+    }
+    if partition.depends_on_store() {
+        return partition.config.tiering.deletes_on_disable;
+    }
+    // A backup keeps every value that it has uploaded, so it begins again once it is twice as large as the log.
+    let slack_bytes = context.limits.tiering.map_or(0, |limits| 2 * limits.object_bytes);
+    let is_outgrown =
+        list.listed_bytes() > 2 * partition.files.bytes() + slack_bytes && list.replaces_cleared();
+    !context.backs_up(partition) || is_outgrown
+}
+
 impl Retention {
+    /// Returns the bytes of the partition's objects that have not expired.
+    pub(super) fn remote_bytes(&self, partition: &Partition) -> u64 {
+        let Some(list) = partition.objects() else { return 0 };
+        let from_oldest = |oldest: Row| {
+            list.total_bytes().saturating_sub(oldest.total_bytes) + u64::from(oldest.body_bytes)
+        };
+        self.oldest.map_or(u64::MAX, from_oldest).min(list.listed_bytes())
+    }
+
     pub(super) fn proceed(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
         let now_ms = context.now.mono_ms;
         let next_check_ms = now_ms.saturating_add(context.retention_interval_ms());
         let partition = &context.partitions[&group];
         let Some(list) = partition.objects().filter(|list| list.is_in_use()) else { return };
         let (config, is_idle) = (partition.config.tiering, partition.applied >= self.proposed);
-        let change = if !config.is_enabled && config.deletes_on_disable {
+        let gets_replica = context.config.follower_fetch_last_tiered_offset_enable
+            && context.placement(group).is_some_and(|view| !view.adding.is_empty());
+        let frees_disk = context.is_any_disk_low() || gets_replica;
+        let change = if must_clear(context, partition, list) {
             let is_current = context.snapshot.index >= list.metadata_index();
             is_current.then(|| TieredChange::Clear(ObjectId { term, number: context.number() }))
-        } else if config.is_enabled && (self.local_check_at_ms <= now_ms || context.is_any_disk_low()) {
+        } else if config.is_enabled && (self.local_check_at_ms <= now_ms || frees_disk) {
             self.local_check_at_ms = next_check_ms;
-            let bytes = if context.is_any_disk_low() { 0 } else { config.local_retention_bytes };
+            let bytes = if frees_disk { 0 } else { config.local_retention_bytes };
             let end = if is_planted(Bug::LocalStartAhead) { partition.high_watermark } else { list.end() };
             let start = partition.files.retention_candidate(
                 bytes,
@@ -62,7 +90,7 @@ impl Retention {
     fn expire(&mut self, context: &mut ShardContext, group: RaftGroupId) -> Result<(), Unavailable> {
         let (partition, wall_ms) = (&context.partitions[&group], context.now.wall_ms);
         let Some(list) = partition.objects().filter(|list| !list.rows().is_empty()) else { return Ok(()) };
-        if partition.trimming || !partition.config.cleanup_delete {
+        if partition.trimming || !partition.config.cleanup_delete || !partition.is_retained_in_store() {
             return Ok(());
         }
         let (retention_ms, retention_bytes) =
@@ -77,7 +105,9 @@ impl Retention {
         let is_unlimited = retention_ms.is_none() && retention_bytes.is_none();
         let stays = |oldest: Row| oldest.next() > start && oldest.key.id > cleared && !has_expired(&oldest);
         let mut result = Ok(());
-        if !is_unlimited && !self.oldest.is_some_and(stays) {
+        // The size of the partition depends on its oldest object too, if a run has expired in part.
+        let is_cut = list.rows()[0].from < start;
+        if (!is_unlimited || is_cut) && !self.oldest.is_some_and(stays) {
             result = context.first_object(group, &mut start, has_expired).map(|oldest| self.oldest = oldest);
         }
         let Some(partition) = context.partitions.get_mut(&group) else { return result };

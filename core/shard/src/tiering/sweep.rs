@@ -8,14 +8,12 @@
 //! tell deleted records from lost ones.
 
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::tiered::{Garbage, StoreError, StoreRequest};
+use chronik_wal::tiered::{Garbage, Selection, StoreError, StoreRequest};
 use chronik_wal::types::{RaftGroupId, Term};
 
 use super::{RETRY_MS, Task};
 use crate::context::ShardContext;
 use crate::remote::StoreOwner;
-
-const SWEEP_EVERY_MS: u64 = 24 * 3_600_000;
 
 /// The sweep state of one partition.
 #[derive(Debug, Default)]
@@ -29,47 +27,55 @@ pub(super) struct Sweeper {
 impl Sweeper {
     pub(super) fn proceed(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) {
         let (partition, now_ms) = (&context.partitions[&group], context.now.mono_ms);
-        let Some(list) = partition.objects() else { return };
+        let (Some(list), Some(limits)) = (partition.objects(), context.limits.tiering) else { return };
         // Once tiered storage is disabled, later log starts make nothing garbage.
         let is_active = list.is_in_use() || partition.config.tiering.is_enabled;
-        let garbage = Garbage { log_start: partition.log_start, cleared: list.cleared() };
         let (swept, swept_at_ms) = self.swept;
+        // A restore needs the previous backup of a compacted partition until the new one has caught up.
+        let keeps_cleared =
+            context.backs_up(partition) && !list.replaces_cleared() && !is_planted(Bug::BackupSweptEarly);
+        let cleared = if keeps_cleared { swept.cleared } else { list.cleared() };
+        let garbage = Garbage { log_start: partition.log_start, cleared };
         let is_new = garbage.cleared != swept.cleared || (is_active && garbage != swept);
         if self.next.is_none()
             && garbage != Garbage::default()
-            && (is_new || swept_at_ms + SWEEP_EVERY_MS <= now_ms)
+            && (is_new || swept_at_ms + limits.sweep_interval_ms <= now_ms)
         {
             self.next = Some((garbage, now_ms.saturating_add(partition.config.file_delete_delay_ms)));
         }
         let Some((garbage, at_ms)) = self.next.as_mut().filter(|(_, at_ms)| *at_ms <= now_ms) else { return };
         *at_ms = u64::MAX;
         let (garbage, directory) = (*garbage, partition.directory());
-        let (task, request) = match is_planted(Bug::NoStartMarker) {
-            true => (Task::Sweep(term, garbage), StoreRequest::Sweep(directory, garbage)),
-            false => (
-                Task::Mark(term, garbage),
-                StoreRequest::Put(directory.start_marker(garbage.log_start), Vec::new()),
-            ),
-        };
-        context.ask_store(StoreOwner::Task(group, task), request);
+        let restored = context.snapshot.store.restored.get(&partition.name.topic_id);
+        let others = restored.iter().flat_map(|topic| topic.owned_clusters());
+        let directories = others
+            .map(|cluster| format!("{cluster}/{directory}"))
+            .chain([context.own_path(directory)])
+            .collect();
+        if is_planted(Bug::NoStartMarker) {
+            return self.request_done(context, group, term, garbage, directories, Ok(()));
+        }
+        let request =
+            StoreRequest::Put(context.own_path(directory.start_marker(garbage.log_start)), Vec::new());
+        context.ask_store(StoreOwner::Task(group, Task::Sweep(term, garbage, directories)), request);
     }
 
-    /// Handles the result of the start marker's upload if `is_marker` is set, and otherwise of the sweep.
+    /// Handles the result of a request, and continues with the next of `directories`.
     pub(super) fn request_done(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
         term: Term,
         garbage: Garbage,
-        is_marker: bool,
+        mut directories: Vec<String>,
         result: Result<(), StoreError>,
     ) {
-        match (result, context.partitions.get(&group)) {
-            (Ok(()), Some(partition)) if is_marker => {
-                let request = StoreRequest::Sweep(partition.directory(), garbage);
-                context.ask_store(StoreOwner::Task(group, Task::Sweep(term, garbage)), request);
+        match (result, directories.pop()) {
+            (Ok(()), Some(directory)) => {
+                let request = StoreRequest::Sweep(directory, Selection::Garbage(garbage));
+                context.ask_store(StoreOwner::Task(group, Task::Sweep(term, garbage, directories)), request);
             }
-            (Ok(()), _) => (self.swept, self.next) = ((garbage, context.now.mono_ms), None),
+            (Ok(()), None) => (self.swept, self.next) = ((garbage, context.now.mono_ms), None),
             (Err(error), _) => {
                 context.store_failed(group, "delete expired objects", &error);
                 self.next = Some((garbage, context.now.mono_ms + RETRY_MS));

@@ -17,19 +17,16 @@ use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FileJob, FilesError};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{
-    Block, ObjectBuilder, ObjectId, ObjectKey, ObjectList, Row, StoreError, StoreRequest, TieredChange,
-    TieredEntry,
+    Block, IN_FLIGHT_MAX, ObjectBuilder, ObjectId, ObjectKey, ObjectList, Row, StoreError, StoreRequest,
+    TieredChange, TieredEntry,
 };
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
-use super::{RETRY_MS, Task, Tiering, entry_for, path_of, propose};
+use super::{RETRY_MS, Task, Tiering, entry_for, propose};
 use crate::context::ShardContext;
 use crate::partition::Partition;
-use crate::remote::StoreOwner;
+use crate::remote::{StoreOwner, TieringLimits};
 use crate::{Job, JobOwner};
-
-/// Maximum number of objects per partition that are uploading or waiting for their entry to be applied.
-const IN_FLIGHT_MAX: usize = 4;
 
 /// Time after which an object is built again if the partition's files could not be read.
 const READ_RETRY_MS: u64 = 10_000;
@@ -60,14 +57,16 @@ impl BlockJob {
     }
 }
 
-/// An object whose blocks are being read. A job for the next block is always in flight.
+/// An object whose blocks are being read.
 pub(super) struct Cut {
     group: RaftGroupId,
     term: Term,
     object: ObjectBuilder,
     below: KafkaOffset,
-    /// The size of the segment that the job reads.
-    segment_bytes: u64,
+    /// The size of the segment that a job reads; `None` while the next block waits for the rate limit.
+    segment_bytes: Option<u64>,
+    /// [`Partition::compacted_everywhere`] at the start. Aborted transactions below it are forgotten.
+    compacted: KafkaOffset,
 }
 
 #[derive(Debug)]
@@ -87,6 +86,8 @@ struct Upload {
     /// Empty once the object is stored.
     body: Vec<Bytes>,
     stage: Stage,
+    /// The time since which its records have been waiting.
+    since_ms: u64,
 }
 
 /// The uploads of one partition.
@@ -144,6 +145,13 @@ impl Uploads {
         within.saturating_sub(before) + after
     }
 
+    /// Returns the bytes that are not in a listed object, and the time since which they have been waiting.
+    pub(super) fn lag(&self, partition: &Partition) -> Option<(u64, u64)> {
+        let since_ms = self.queue.front().map(|upload| upload.since_ms).or(self.waiting_since_ms)?;
+        let queued: u64 = self.queue.iter().map(|upload| u64::from(upload.row.body_bytes)).sum();
+        Some((queued + self.backlog_bytes(partition, self.next_offset(partition)), since_ms))
+    }
+
     /// Returns the bytes of the objects that wait for their PUT to be repeated.
     fn waiting_bytes(&self) -> u64 {
         let waiting = self.queue.iter().filter(|upload| matches!(upload.stage, Stage::Waiting(_)));
@@ -156,11 +164,9 @@ impl Uploads {
             (context.limits.tiering?, context.partitions.get(&group)?, context.now.mono_ms);
         let (from, below, config) =
             (self.next_offset(partition), uploadable_below(partition), &partition.config);
-        if !config.tiering.is_enabled
-            || config.tiering.is_copy_disabled
-            || config.cleanup_compact
-            || from >= below
-        {
+        let uploads =
+            (config.tiering.is_enabled && !config.tiering.is_copy_disabled) || context.backs_up(partition);
+        if !uploads || from >= below {
             self.waiting_since_ms = None;
             return None;
         }
@@ -248,8 +254,16 @@ impl Uploads {
 }
 
 impl Tiering {
+    /// Continues the object that waits for the rate limit, or begins the next one.
+    pub(super) fn proceed_cut(&mut self, context: &mut ShardContext) {
+        if let Some(cut) = self.cut.take_if(|cut| cut.segment_bytes.is_none()) {
+            self.cut = read_block(context, cut);
+        }
+        self.start_cut(context);
+    }
+
     /// Begins the object that has waited longest, if there is memory for it.
-    pub(super) fn start_cut(&mut self, context: &mut ShardContext) {
+    fn start_cut(&mut self, context: &mut ShardContext) {
         let Some(limits) = context.limits.tiering.filter(|_| self.cut.is_none() && !self.due.is_empty())
         else {
             return;
@@ -269,17 +283,24 @@ impl Tiering {
             };
             let Some(list) = led.uploads.predicted(partition) else { continue };
             let (object, below) = (ObjectBuilder::new(list.end()), uploadable_below(partition));
-            self.cut = read_block(context, Cut { group, term: led.term, object, below, segment_bytes: 0 });
+            let compacted = partition.compacted_everywhere;
+            self.cut = read_block(
+                context,
+                Cut { group, term: led.term, object, below, segment_bytes: None, compacted },
+            );
         }
     }
 
-    /// Handles a block that a helper thread has read.
-    pub(crate) fn block_read(&mut self, context: &mut ShardContext, result: Result<ReadBlock, FilesError>) {
-        let (Some(mut cut), Some(limits)) = (self.cut.take(), context.limits.tiering) else { return };
+    /// Handles a block that a helper thread has read. Returns the partition if its files are unreadable, in
+    /// which case another replica should lead it and upload the records from its own files.
+    pub(crate) fn block_read(
+        &mut self,
+        context: &mut ShardContext,
+        result: Result<ReadBlock, FilesError>,
+    ) -> Option<RaftGroupId> {
+        let (mut cut, limits) = (self.cut.take()?, context.limits.tiering?);
         let is_led = context.serves() && context.led(cut.group).is_ok_and(|(_, term)| term == cut.term);
-        let Some(led) = self.led.get_mut(&cut.group).filter(|led| is_led && led.term == cut.term) else {
-            return;
-        };
+        let led = self.led.get_mut(&cut.group).filter(|led| is_led && led.term == cut.term)?;
         let (group, uploads) = (cut.group, &mut led.uploads);
         self.changed.insert(group);
         let read = match result {
@@ -287,7 +308,7 @@ impl Tiering {
             // The log start has passed these records.
             Ok(_) | Err(FilesError::Gone { .. }) => {
                 uploads.paused_until_ms = context.now.mono_ms + RETRY_MS;
-                return;
+                return None;
             }
             Err(error) => {
                 context.store_failed(
@@ -296,18 +317,38 @@ impl Tiering {
                     &StoreError::Failed(error.to_string()),
                 );
                 uploads.paused_until_ms = context.now.mono_ms + READ_RETRY_MS;
-                return;
+                return (!error.lacks_descriptor()).then_some(group);
             }
         };
-        let position = (read.block.next, cut.segment_bytes.saturating_sub(read.left_bytes));
+        if let Some(rate) = context.config.remote_log_manager_copy_max_bytes_per_second {
+            context.remote.budgets.uploaded.charge(read.block.bytes.into(), rate, context.now.mono_ms);
+        }
+        let position = (read.block.next, cut.segment_bytes.take()?.saturating_sub(read.left_bytes));
         cut.object.push(read.block, read.data);
         if cut.object.bytes() < limits.object_bytes && position.0 < cut.below {
             self.cut = read_block(context, cut);
-            return;
+        } else {
+            uploads.finish(context, cut, position, limits);
         }
-        let id = ObjectId { term: cut.term, number: context.number() };
+        None
+    }
+}
+
+impl Uploads {
+    /// Queues the upload of a complete object. `position` is its end, and the bytes before that in its segment.
+    fn finish(
+        &mut self,
+        context: &mut ShardContext,
+        cut: Cut,
+        position: (KafkaOffset, u64),
+        limits: TieringLimits,
+    ) {
+        let (group, id) = (cut.group, ObjectId { term: cut.term, number: context.number() });
         let (partition, offsets) = (&context.partitions[&group], cut.object.offsets());
-        let Some(list) = uploads.predicted(partition).filter(|list| list.end() == offsets.start) else {
+        let knows_aborted = partition.compacted_everywhere <= cut.compacted.max(offsets.start);
+        let Some(list) =
+            self.predicted(partition).filter(|list| list.end() == offsets.start && knows_aborted)
+        else {
             return;
         };
         let mut aborted = partition.producers.aborted(offsets.start, offsets.end);
@@ -318,23 +359,28 @@ impl Tiering {
         let (row, body) = cut.object.finish(id, &list, log_start, aborted, context.now.wall_ms);
         let change =
             TieredChange::Object { log_start, previous: list.last(), run_length: limits.run_length, row };
-        let (entry, path) = (entry_for(context, change), path_of(context, group, &row.key));
-        uploads.queue.push_back(Upload { entry, row, path, body, stage: Stage::Waiting(0) });
-        uploads.position = Some(position);
+        let (entry, path) = (entry_for(context, change), context.object_path(group, &row.key));
+        let since_ms = self.waiting_since_ms.unwrap_or(context.now.mono_ms);
+        self.queue.push_back(Upload { entry, row, path, body, stage: Stage::Waiting(0), since_ms });
+        self.position = Some(position);
         // Keep `full_at` only if it is beyond this object and the remaining bytes fill another object.
-        let is_full = uploads.backlog_bytes(partition, offsets.end) >= limits.object_bytes;
-        uploads.full_at = uploads.full_at.filter(|offset| is_full && *offset > offsets.end);
+        let is_full = self.backlog_bytes(partition, offsets.end) >= limits.object_bytes;
+        self.full_at = self.full_at.filter(|offset| is_full && *offset > offsets.end);
         if offsets.end >= cut.below || !is_full {
-            uploads.waiting_since_ms = None;
+            self.waiting_since_ms = None;
         }
     }
 }
 
-/// Starts the job for the next block. Returns `None` if the files no longer have it.
+/// Starts the job for the next block, if the rate limit allows it. Returns `None` if the files no longer have
+/// the block.
 fn read_block(context: &mut ShardContext, cut: Cut) -> Option<Cut> {
+    if !context.is_within_rate(|budgets| &budgets.uploaded) {
+        return Some(cut);
+    }
     let (files, from) = (&context.partitions.get(&cut.group)?.files, cut.object.offsets().end);
     let job = files.read(from, cut.below, context.limits.tiering?.block_bytes, true)?;
-    let segment_bytes = files.segment_bytes_at(from);
+    let segment_bytes = Some(files.segment_bytes_at(from));
     context.start_job(JobOwner::Upload, Job::Block(BlockJob(job)));
     Some(Cut { segment_bytes, ..cut })
 }

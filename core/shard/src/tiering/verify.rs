@@ -7,7 +7,7 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{Row, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
-use super::{RETRY_MS, Task, Tiering, path_of};
+use super::{RETRY_MS, Task, Tiering};
 use crate::context::ShardContext;
 use crate::remote::StoreOwner;
 
@@ -27,7 +27,7 @@ impl Tiering {
             && let Ok(Some(row)) = context.first_object(group, &mut from, |_| false)
         {
             self.verifying.insert(group, u64::MAX);
-            let request = StoreRequest::Head(path_of(context, group, &row.key));
+            let request = StoreRequest::Head(context.object_path(group, &row.key));
             context.ask_store(StoreOwner::Task(group, Task::Verify(row, below.min(row.next()))), request);
         }
     }

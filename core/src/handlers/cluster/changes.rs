@@ -155,6 +155,14 @@ fn membership_changes(request: &Request, answer: &Response) -> (&'static str, Ve
         (Request::RemoveRaftVoter(request), Response::RemoveRaftVoter(answer)) => {
             ("voter removed", one(answer.error_code, request.voter_id.to_string()))
         }
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(answer))
+            if request.unknown_tagged_fields.contains_key(&chronik_net::codec::tags::RESTORE) =>
+        {
+            (
+                "metadata restored",
+                made([(answer.error_code, "a step of cluster restore".to_owned())].into_iter()),
+            )
+        }
         (Request::UpdateFeatures(request), Response::UpdateFeatures(answer)) => {
             let updates = request.feature_updates.iter();
             let rows = updates.map(|one| {

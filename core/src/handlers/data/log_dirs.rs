@@ -71,12 +71,15 @@ pub async fn describe(
         }
     }
     let (total, usable) = if version >= SPACE_FROM { space(&context) } else { (-1, -1) };
-    let result = DescribeLogDirsResult::default()
+    let mut result = DescribeLogDirsResult::default()
         .with_log_dir(StrBytes::from_string(directory(&context)))
         .with_unknown_tagged_fields(tagged(&snapshot.shard_count.to_be_bytes()))
         .with_topics(topics)
         .with_total_bytes(total)
         .with_usable_bytes(usable);
+    if request.unknown_tagged_fields.contains_key(&tags::STORE) {
+        super::store_report::add(&context, &snapshot, &mut result).await;
+    }
     Response::DescribeLogDirs(DescribeLogDirsResponse::default().with_results(vec![result]))
 }
 

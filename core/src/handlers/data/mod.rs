@@ -6,3 +6,4 @@ pub mod log_dirs;
 pub mod offsets;
 pub mod produce;
 pub mod producers;
+mod store_report;

@@ -77,6 +77,7 @@ impl Rig {
             sessions: RefCell::new(SessionCache::new(10, 0, 1, 1)),
             security,
             password_thread: None,
+            store: None,
             data_dir: "".into(),
         };
         let address = "127.0.0.1:1".parse().unwrap();

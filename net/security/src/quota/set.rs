@@ -15,6 +15,12 @@ pub struct QuotaSet {
 }
 
 impl QuotaSet {
+    /// Returns whether this exact entity has a quota.
+    #[must_use]
+    pub fn contains(&self, entity: &Entity) -> bool {
+        self.quotas.contains_key(entity)
+    }
+
     /// Sets an entity's quotas, and removes those whose value is `None`. The changes must have passed
     /// [`QuotaSet::check`].
     pub fn alter(&mut self, entity: &Entity, changes: &[(String, Option<f64>)]) {

@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 pub use chronik_net_codec::peer_protocol::{
-    COMPACTION_FROM, DISK_SPACE_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM, VERSION_MAX,
-    VERSION_MIN, WRITE_CACHING_FROM,
+    COMPACTION_FROM, DISK_SPACE_FROM, GROUPS_FROM, SECURITY_FROM, TIERING_FROM, TRANSACTIONS_FROM,
+    VERSION_MAX, VERSION_MIN, WRITE_CACHING_FROM,
 };
 use uuid::Uuid;
 use zerocopy::byteorder::little_endian::{I32, U16, U64};

@@ -21,7 +21,7 @@ use uuid::Uuid;
 use super::{Departures, FinalizedFeatures, Leader, PartitionView, Snapshot, TopicView};
 use crate::chunk_map::ChunkMap;
 use crate::command::{
-    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, Replica, TRANSACTION_VERSION, WRITE_CACHING,
+    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, Replica, TIERING, TRANSACTION_VERSION, WRITE_CACHING,
     WRITE_CACHING_USED,
 };
 use crate::groups::GroupRules;
@@ -70,6 +70,8 @@ impl SnapshotBuilder {
             has_security: false,
             has_groups: false,
             has_write_caching: false,
+            tiering_level: 0,
+            store: Default::default(),
             groups: Arc::default(),
             security: Arc::default(),
             features: FinalizedFeatures::default(),
@@ -107,6 +109,7 @@ impl SnapshotBuilder {
         if !is_planted(Bug::RightsOutliveImage) || self.working.security.is_unused() {
             self.working.security = Arc::clone(state.security());
         }
+        self.working.store = state.store().clone();
         self.read_departures(state);
         self.read_layers(state);
         let before = std::mem::take(&mut self.working.topics);
@@ -155,7 +158,9 @@ impl SnapshotBuilder {
             }
             Change::SecurityChanged => self.working.security = Arc::clone(state.security()),
             Change::DrainingMarked(_) => self.working.draining = Arc::clone(state.draining()),
+            Change::StoreChanged => self.working.store = state.store().clone(),
             Change::TopicDeleted(topic) => {
+                self.working.store = state.store().clone();
                 self.working.names.remove(&topic.id);
                 self.working.topics.remove(&*topic.name);
             }
@@ -298,6 +303,7 @@ impl SnapshotBuilder {
         self.working.has_security = state.has_used_security();
         self.working.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
         self.working.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
+        self.working.tiering_level = state.feature_level(TIERING);
         self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
         self.working.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),

@@ -114,7 +114,6 @@ impl ClientRequests {
         slice.max_bytes = slice.max_bytes.min(u32::try_from(allowance.max(1)).unwrap_or(u32::MAX));
         slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
         let number = context.number();
-        let deadline_ms = context.now.mono_ms + u64::from(slice.max_wait_ms);
         let mut budget = slice.max_bytes as usize;
         let mut empty_so_far = true;
         let mut reads = Vec::new();
@@ -149,6 +148,7 @@ impl ClientRequests {
             };
             return self.wait_for_contact(context, call, request, unsure);
         }
+        let deadline_ms = context.now.mono_ms + remote::wait_ms(context, &slice);
         let items = slice.items.iter().zip(&outcomes);
         let found = items
             .map(|(item, outcome)| self.found_for(context, &slice, item, outcome.bytes(), None))

@@ -1,7 +1,7 @@
 //! Serves a fetch item from the cache of the object store. Does no I/O.
 //!
-//! While the records are being loaded, the item is empty. The fetch's other partitions and its timeout are
-//! therefore unaffected by the store.
+//! While the records are being loaded, the item is empty. The fetch's other partitions are therefore
+//! unaffected by the store.
 
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch::removed;
@@ -9,9 +9,28 @@ use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::KafkaOffset;
 
 use crate::context::ShardContext;
-use crate::message::{FetchItem, FetchOutcome, Isolation};
+use crate::message::{FetchItem, FetchOutcome, FetchSlice, Isolation};
 use crate::partition::read::Reading;
 use crate::remote::{RemoteBatches, Unavailable};
+
+/// Returns how long a fetch may wait. If it asks for any record at all and a partition is in the store, it
+/// waits for at least `remote.fetch.max.wait.ms`, so that a client with a short timeout does not spin.
+pub(super) fn wait_ms(context: &ShardContext, slice: &FetchSlice) -> u64 {
+    let (asked_ms, remote_ms) = (u64::from(slice.max_wait_ms), context.config.remote_fetch_max_wait_ms);
+    let is_remote =
+        |item: &FetchItem| context.partitions.get(&item.group).is_some_and(|p| p.is_remote(item.offset));
+    match u64::try_from(remote_ms) {
+        Ok(ms)
+            if ms > asked_ms
+                && slice.min_bytes <= 1
+                && context.limits.tiering.is_some()
+                && slice.items.iter().any(is_remote) =>
+        {
+            ms
+        }
+        _ => asked_ms,
+    }
+}
 
 /// Completes `outcome` with the batches up to `below`. If none of the batches that were read has records to
 /// show, returns the offset that follows them instead.

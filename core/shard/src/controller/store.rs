@@ -1,0 +1,66 @@
+//! The controller's part in tiered storage: enables the feature, records the progress of the shard's
+//! background work, and plans the steps of a restore. Shard 0 only.
+
+use chronik_core_metadata::command::TIERING_IDENTIFIED;
+use chronik_core_metadata::controller::restore::RestoreItem;
+use chronik_core_metadata::controller::{Controller, Plan};
+use chronik_core_metadata::snapshot::Snapshot;
+use chronik_core_metadata::store::StoreChange;
+use chronik_net_codec::messages::UpdateFeaturesResponse;
+use kafka_protocol::ResponseError;
+
+use super::proposals::PlanAsker;
+use super::{ControllerHost, ControllerReply};
+use crate::context::ShardContext;
+use crate::partition::tiered::restored_state;
+
+impl ControllerHost {
+    /// Lets topics enable tiered storage. Every node must support it.
+    pub(super) fn enable_tiering(&mut self, context: &mut ShardContext) {
+        self.submit_own(context, |controller| controller.plan_tiering(1));
+    }
+
+    /// Records that the identity object is in the store, if it is, and the sweeps of deleted topics.
+    pub(crate) fn store_progressed(
+        &mut self,
+        context: &mut ShardContext,
+        is_identified: bool,
+        changes: Vec<StoreChange>,
+    ) {
+        if is_identified {
+            self.submit_own(context, |controller| controller.plan_tiering(TIERING_IDENTIFIED));
+        }
+        self.submit_own(context, |controller| controller.plan_store_changes(changes));
+    }
+
+    fn submit_own(&mut self, context: &mut ShardContext, plan: impl FnOnce(&mut Controller) -> Plan<()>) {
+        if let Some(plan) = self.controller.as_mut().map(plan).filter(|plan| !plan.commands.is_empty()) {
+            self.submit_plan(context, PlanAsker::Controller, plan.map(|()| ControllerReply::Done), u32::MAX);
+        }
+    }
+}
+
+/// Plans the restore step in `json`.
+pub(super) fn plan_restore(
+    controller: &mut Controller,
+    json: &[u8],
+    snapshot: &Snapshot,
+) -> Plan<ControllerReply> {
+    let is_valid = |item: &RestoreItem| match item {
+        RestoreItem::Topic(topic) => {
+            topic.state.partitions.iter().all(|start| restored_state(start).is_some())
+        }
+        _ => true,
+    };
+    let refuse = |why: String| Plan { commands: Vec::new(), response: Err(why), awaited: Vec::new() };
+    let plan = match RestoreItem::decode_all(json) {
+        Ok(items) if items.iter().all(is_valid) => controller.plan_restore(&items, snapshot),
+        Ok(_) => refuse("the object list of a partition is invalid".to_owned()),
+        Err(error) => refuse(format!("the restore request cannot be decoded: {error}")),
+    };
+    plan.map(|result| {
+        let code = if result.is_ok() { 0 } else { ResponseError::InvalidRequest.code() };
+        let response = UpdateFeaturesResponse::default().with_error_code(code);
+        ControllerReply::UpdateFeatures(response.with_error_message(result.err().map(Into::into)))
+    })
+}

@@ -1,0 +1,132 @@
+//! Copies the cluster metadata and the committed offsets to the store, for `cluster restore`. Runs on the
+//! shard that leads the metadata quorum or a partition of `__consumer_offsets`.
+//!
+//! A backup is due whenever its log has grown, so an idle cluster uploads nothing. Each attempt has a new
+//! name. Older backups are deleted only after a newer one is stored.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chronik_core_metadata::names::CONSUMER_OFFSETS;
+use chronik_wal::tiered::{Backup, ObjectId, Selection, StoreError, StoreRequest, layout};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
+
+use super::{Task, Tiering};
+use crate::context::ShardContext;
+use crate::remote::StoreOwner;
+
+/// Number of backups that are kept of each log.
+const KEPT: usize = 3;
+
+/// Minimum time between two backups of the metadata, and before a failed backup is repeated.
+const METADATA_EVERY_MS: u64 = 2_000;
+
+/// A shard encodes a backup in one step, so large metadata is copied less often: at most at this rate.
+const METADATA_BYTES_PER_MS: u64 = 4_000;
+
+/// Maximum time between a commit of offsets and its backup, unless the upload interval is shorter.
+const OFFSETS_EVERY_MS: u64 = 60_000;
+
+/// Maximum number of backups in flight, which bounds their memory and the length of a step.
+const IN_FLIGHT_MAX: usize = 8;
+
+/// The backup state of one log that this shard leads.
+#[derive(Debug, Default)]
+struct Log {
+    term: Term,
+    /// The high watermark of the newest stored backup.
+    stored: KafkaOffset,
+    next_at_ms: u64,
+    is_sending: bool,
+    behind_since_ms: Option<u64>,
+}
+
+/// The backups of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Backups(BTreeMap<RaftGroupId, Log>);
+
+impl Backups {
+    /// Returns the earliest time since which a log has had changes without a backup.
+    pub(super) fn behind_since_ms(&self) -> Option<u64> {
+        self.0.values().filter_map(|log| log.behind_since_ms).min()
+    }
+}
+
+fn directory(context: &ShardContext, group: RaftGroupId) -> Option<String> {
+    let partition = context.partitions.get(&group)?.name.index;
+    Some(match group {
+        RaftGroupId::METADATA => context.own_path(layout::METADATA),
+        _ => context.own_path(format_args!("{}/{partition}", layout::OFFSETS)),
+    })
+}
+
+impl Tiering {
+    /// Returns the logs for which the caller should now call [`Self::back_up`].
+    pub(crate) fn backups_due(&mut self, context: &ShardContext) -> Vec<RaftGroupId> {
+        let (logs, now_ms) = (&mut self.backups.0, context.now.mono_ms);
+        logs.retain(|group, log| context.led(*group).is_ok_and(|(_, term)| term == log.term));
+        let mut due = Vec::new();
+        let offsets =
+            context.snapshot.topic(CONSUMER_OFFSETS).into_iter().flat_map(|topic| &topic.partitions);
+        for group in [RaftGroupId::METADATA].into_iter().chain(offsets.map(|partition| partition.group)) {
+            let Ok((partition, term)) = context.led(group) else { continue };
+            let log = logs.entry(group).or_insert_with(|| Log { term, ..Log::default() });
+            if partition.high_watermark > log.stored && context.snapshot.tiering_level > 0 {
+                log.behind_since_ms.get_or_insert(now_ms);
+                due.extend((!log.is_sending && log.next_at_ms <= now_ms).then_some(group));
+            }
+        }
+        due.sort_by_key(|group| (*group != RaftGroupId::METADATA, logs[group].next_at_ms));
+        let room = IN_FLIGHT_MAX.saturating_sub(logs.values().filter(|log| log.is_sending).count());
+        due.truncate(if self.identity.may_write() && context.serves() { room } else { 0 });
+        due
+    }
+
+    /// Uploads the current state of a log.
+    pub(crate) fn back_up(&mut self, context: &mut ShardContext, group: RaftGroupId, parts: Vec<Bytes>) {
+        let (Some(log), Some(directory), Some(limits)) =
+            (self.backups.0.get_mut(&group), directory(context, group), context.limits.tiering)
+        else {
+            return;
+        };
+        let body = Backup { wall_ms: context.now.wall_ms, parts }.encode();
+        let pause_ms = match group {
+            RaftGroupId::METADATA => METADATA_EVERY_MS.max(body.len() as u64 / METADATA_BYTES_PER_MS),
+            _ => OFFSETS_EVERY_MS.min(limits.upload_interval_ms),
+        };
+        (log.is_sending, log.next_at_ms) = (true, context.now.mono_ms + pause_ms);
+        if group == RaftGroupId::METADATA {
+            self.deleted.backup_begun(context);
+        }
+        let name = layout::backup(ObjectId { term: log.term, number: context.number() });
+        let task = Task::Backup(log.term, context.partitions[&group].high_watermark);
+        context.ask_store(
+            StoreOwner::Task(group, task),
+            StoreRequest::Put(format!("{directory}/{name}"), vec![body]),
+        );
+    }
+
+    /// Handles the result of the upload of a backup, which has the state as of `high_watermark`.
+    pub(super) fn backup_done(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        (term, high_watermark): (Term, KafkaOffset),
+        result: Result<(), StoreError>,
+    ) {
+        let Some(log) = self.backups.0.get_mut(&group).filter(|log| log.term == term) else { return };
+        log.is_sending = false;
+        if let Err(error) = result {
+            log.next_at_ms = context.now.mono_ms + METADATA_EVERY_MS;
+            return context.store_failed(group, "upload a backup", &error);
+        }
+        (log.stored, log.behind_since_ms) = (high_watermark, None);
+        if group == RaftGroupId::METADATA {
+            self.deleted.backup_stored();
+        }
+        if let Some(directory) = directory(context, group) {
+            let request = StoreRequest::Sweep(directory, Selection::AllButLast(KEPT));
+            context.ask_store(StoreOwner::Task(group, Task::Discard), request);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The state of tiered storage on one shard, for metrics, health checks and `topic describe`. Read-only.
+
+use chronik_wal::tiered::ObjectList;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::Tiering;
+use crate::context::ShardContext;
+use crate::partition::PartitionName;
+use crate::remote::StoreCounters;
+
+/// Time for which a failure is reported.
+const FAILURE_SHOWN_MS: u64 = 15_000;
+
+/// Time after which a request without a response is reported.
+const SLOW_REQUEST_MS: u64 = 10_000;
+
+/// The figures of a shard with an object store.
+#[derive(Clone, Debug, Default)]
+pub struct TieringFigures {
+    /// The counters since startup.
+    pub counters: StoreCounters,
+    /// Bytes of footers and blocks that are cached or being loaded.
+    pub cache_bytes: u64,
+    /// Bytes of records in the store, of the partitions that this shard leads.
+    pub remote_bytes: u64,
+    /// Bytes of these partitions that are not uploaded yet.
+    pub lag_bytes: u64,
+    /// The longest time that records have been waiting for their upload, in milliseconds, and their partition.
+    pub longest_lag: Option<(u64, PartitionName)>,
+    /// The longest time that metadata or committed offsets have been waiting for their backup, in milliseconds.
+    pub backup_lag_ms: u64,
+    /// The configured upload interval in milliseconds.
+    pub upload_interval_ms: u64,
+    /// Number of restored partitions that this shard is still filling.
+    pub restoring: usize,
+    /// What is wrong with the store, if anything.
+    pub problem: Option<String>,
+}
+
+/// The objects of a partition that this shard leads.
+#[derive(Clone, Debug)]
+pub struct PartitionObjects {
+    /// The partition's Raft group.
+    pub group: RaftGroupId,
+    /// The log start offset.
+    pub log_start: KafkaOffset,
+    /// Bytes of records in the store.
+    pub bytes: u64,
+    /// The committed list, if the partition has one.
+    pub list: Option<ObjectList>,
+}
+
+impl Tiering {
+    /// Returns the figures, or `None` without a store.
+    pub(crate) fn figures(&self, context: &ShardContext) -> Option<TieringFigures> {
+        let (remote, now_ms) = (&context.remote, context.now.mono_ms);
+        let failure = remote.last_failure.as_ref().filter(|(at_ms, _)| now_ms < at_ms + FAILURE_SHOWN_MS);
+        let waited_ms = remote.requests.values().next().map_or(0, |request| now_ms - request.sent_at_ms);
+        let slow = || format!("a request has had no response for {} s", waited_ms / 1_000);
+        let problem =
+            self.identity.obstacle.map(str::to_owned).or_else(|| failure.map(|(_, why)| why.clone()));
+        let mut figures = TieringFigures {
+            upload_interval_ms: context.limits.tiering?.upload_interval_ms,
+            counters: StoreCounters { unused_bytes: remote.cache.unused_bytes(), ..remote.counters },
+            cache_bytes: remote.cache.usage().0,
+            backup_lag_ms: self.backups.behind_since_ms().map_or(0, |since_ms| now_ms - since_ms),
+            problem: problem.or_else(|| (waited_ms >= SLOW_REQUEST_MS).then(slow)),
+            ..TieringFigures::default()
+        };
+        for (group, led) in &self.led {
+            let Some(partition) = context.partitions.get(group) else { continue };
+            figures.remote_bytes += led.retention.remote_bytes(partition);
+            figures.restoring += usize::from(partition.is_being_restored());
+            let Some((bytes, since_ms)) = led.uploads.lag(partition) else { continue };
+            figures.lag_bytes += bytes;
+            if figures.longest_lag.as_ref().is_none_or(|(lag_ms, _)| *lag_ms < now_ms - since_ms) {
+                figures.longest_lag = Some((now_ms - since_ms, partition.name.clone()));
+            }
+        }
+        Some(figures)
+    }
+
+    /// Returns the objects of each partition that this shard leads and serves.
+    pub(crate) fn objects(&self, context: &ShardContext) -> Vec<PartitionObjects> {
+        let led = context.partitions.keys().filter_map(|group| context.led(*group).ok());
+        led.map(|(partition, _)| PartitionObjects {
+            group: partition.group,
+            log_start: partition.log_start,
+            bytes: match self.led.get(&partition.group) {
+                Some(led) => led.retention.remote_bytes(partition),
+                None => partition.objects().map_or(0, ObjectList::listed_bytes),
+            },
+            list: partition.objects().cloned(),
+        })
+        .collect()
+    }
+}

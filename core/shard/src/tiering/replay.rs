@@ -1,0 +1,48 @@
+//! Fills a restored compacted partition from its backup. Runs on the leader's shard.
+//!
+//! A compacted log must be on disk as a whole, so the leader appends the records of the objects again, at
+//! their old offsets. It always continues at the end of its log, so a new leader needs no other state.
+//!
+//! Invariant: clients get KAFKA_STORAGE_ERROR until all records are committed. They never see part of the
+//! keys, and nothing else takes an offset meanwhile.
+
+use chronik_raft::driver::Proposal;
+use chronik_wal::entry::EntryKind;
+use chronik_wal::tiered::{StoreError, batches_to_replay};
+use chronik_wal::types::{RaftGroupId, Term};
+
+use crate::context::ShardContext;
+
+/// Appends the next block, if it is loaded and there is memory for it. Each commit and each load causes the
+/// next call.
+pub(super) fn proceed(context: &mut ShardContext, group: RaftGroupId, term: Term) {
+    let (Some(list), Some(from)) =
+        (context.partitions[&group].objects(), context.driver.log_end_offset(group))
+    else {
+        return;
+    };
+    let end = list.replay_end();
+    if from >= end {
+        return;
+    }
+    let Ok(read) = context.read_remote(group, from, end, usize::MAX, true) else { return };
+    let bytes = read.data.len();
+    let has_room =
+        context.has_room(bytes as u64) || (context.wal.is_ready_for(bytes) && context.has_room(bytes as u64));
+    if !has_room || !context.has_space_to_produce() || context.lacks_space_for(group) {
+        return;
+    }
+    let batches = match batches_to_replay(&read.data, from..read.next, &read.aborted, term.leader_epoch()) {
+        Ok(batches) => batches,
+        Err(error) => {
+            return context.store_failed(group, "restore a batch", &StoreError::Failed(error.to_string()));
+        }
+    };
+    for data in batches {
+        let bytes = data.len() as u64;
+        if context.driver.propose(group, Proposal { kind: EntryKind::Batch, data }).is_err() {
+            return;
+        }
+        context.memory.proposed_bytes += bytes;
+    }
+}

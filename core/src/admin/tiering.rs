@@ -1,0 +1,142 @@
+//! The metrics and health warnings of tiered storage. A node without an object store has none.
+
+use chronik_wal::tiered::StoreRequest;
+
+use super::collector::Families;
+use super::inspect::Answers;
+use super::prometheus::{Figure, label};
+use crate::shard::TieringFigures;
+
+/// Time beyond the upload interval after which an upload or a backup counts as late.
+const LATE_AFTER_MS: u64 = 60_000;
+
+type Read = fn(&TieringFigures) -> u64;
+
+const COUNTERS: [Figure<Read>; 6] = [
+    ("chronik_store_uploaded_bytes_total", "Bytes uploaded to the object store.", |of| {
+        of.counters.uploaded_bytes
+    }),
+    ("chronik_store_loaded_bytes_total", "Bytes read from the object store.", |of| of.counters.loaded_bytes),
+    ("chronik_store_served_bytes_total", "Bytes of records that readers got from the object store.", |of| {
+        of.counters.served_bytes
+    }),
+    (
+        "chronik_store_unused_bytes_total",
+        "Bytes read from the object store and evicted without being used.",
+        |of| of.counters.unused_bytes,
+    ),
+    ("chronik_store_cache_hits_total", "Reads of tiered records that found their block in memory.", |of| {
+        of.counters.cache_hits
+    }),
+    ("chronik_store_cache_misses_total", "Reads of tiered records that had to request their block.", |of| {
+        of.counters.cache_misses
+    }),
+];
+
+const GAUGES: [Figure<Read>; 4] = [
+    (
+        "chronik_store_cache_bytes",
+        "Memory that holds data from the object store, or is reserved for it.",
+        |of| of.cache_bytes,
+    ),
+    ("chronik_store_log_bytes", "Bytes in the object store of the partitions that this node leads.", |of| {
+        of.remote_bytes
+    }),
+    (
+        "chronik_store_upload_lag_bytes",
+        "Bytes not yet uploaded of the partitions that this node leads.",
+        |of| of.lag_bytes,
+    ),
+    (
+        "chronik_store_restoring_partitions",
+        "Restored compacted partitions that this node is still filling.",
+        |of| of.restoring as u64,
+    ),
+];
+
+/// Returns the figures of every shard that has responded.
+pub(super) fn figures(answers: &Answers) -> Vec<&TieringFigures> {
+    answers.reports.iter().filter_map(|report| report.totals.tiering.as_ref()).collect()
+}
+
+/// Adds the series of tiered storage.
+pub(super) fn metrics(families: &mut Families, shards: &[&TieringFigures]) {
+    if shards.is_empty() {
+        return;
+    }
+    let sum = |read: &dyn Fn(&TieringFigures) -> u64| shards.iter().copied().map(read).sum::<u64>();
+    let max = |read: Read| shards.iter().copied().map(read).max().unwrap_or(0);
+    for (name, help, read) in COUNTERS {
+        families.counter(name, help).set(Vec::new(), sum(&read));
+    }
+    for (name, help, read) in GAUGES {
+        families.gauge(name, help).set(Vec::new(), sum(&read));
+    }
+    families.counter("chronik_store_requests_total", "Completed requests to the object store, by operation.");
+    for (place, name) in StoreRequest::OPERATIONS.into_iter().enumerate() {
+        families.set(label("operation", name), sum(&|of| of.counters.requests[place]));
+    }
+    families.counter("chronik_store_errors_total", "Failed requests to the object store, by operation.");
+    for (place, name) in StoreRequest::OPERATIONS.into_iter().enumerate() {
+        families.set(label("operation", name), sum(&|of| of.counters.errors[place]));
+    }
+    families
+        .gauge(
+            "chronik_store_upload_lag_seconds",
+            "Longest time that records have been waiting for their upload.",
+        )
+        .set_float(
+            Vec::new(),
+            max(|of| of.longest_lag.as_ref().map_or(0, |(lag_ms, _)| *lag_ms)) as f64 / 1e3,
+        );
+    families
+        .gauge(
+            "chronik_store_backup_lag_seconds",
+            "Longest time that metadata or committed offsets have been waiting for their backup.",
+        )
+        .set_float(Vec::new(), max(|of| of.backup_lag_ms) as f64 / 1e3);
+    families
+        .gauge(
+            "chronik_store_failing",
+            "1 if this node currently has a problem with the object store; /health says which.",
+        )
+        .set(Vec::new(), max(|of| u64::from(of.problem.is_some())));
+}
+
+/// Returns what is wrong with the store at `url`, and what is behind. Unless `shows_details` is set, the
+/// warnings have no names and no text from the store.
+pub(crate) fn warnings(url: &str, shards: &[&TieringFigures], shows_details: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let problem = shards.iter().find_map(|shard| shard.problem.as_deref());
+    warnings.extend(problem.map(|problem| match shows_details {
+        true => format!("object store {url}: {problem}"),
+        false => "the object store is failing; `cluster health` says why".to_owned(),
+    }));
+    let late_ms = if problem.is_some() {
+        1_000
+    } else {
+        shards.first().map_or(0, |of| of.upload_interval_ms) + LATE_AFTER_MS
+    };
+    let longest =
+        shards.iter().filter_map(|shard| shard.longest_lag.as_ref()).max_by_key(|(lag_ms, _)| *lag_ms);
+    if let Some((lag_ms, name)) = longest.filter(|(lag_ms, _)| *lag_ms >= late_ms) {
+        let bytes: u64 = shards.iter().map(|shard| shard.lag_bytes).sum();
+        let place =
+            if shows_details { format!(", in {}-{},", name.topic, name.index) } else { String::new() };
+        warnings.push(format!(
+            "{bytes} bytes are not uploaded to the object store yet; the oldest{place} have waited {} s",
+            lag_ms / 1_000
+        ));
+    }
+    let backup_ms = shards.iter().map(|shard| shard.backup_lag_ms).max().unwrap_or(0);
+    if backup_ms >= 2 * LATE_AFTER_MS {
+        warnings
+            .push(format!("the backup of metadata or committed offsets is {} s behind", backup_ms / 1_000));
+    }
+    let restoring: usize = shards.iter().map(|shard| shard.restoring).sum();
+    warnings.extend(
+        (restoring > 0)
+            .then(|| format!("{restoring} partitions are still being restored from the object store")),
+    );
+    warnings
+}
