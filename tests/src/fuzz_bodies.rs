@@ -29,7 +29,7 @@ use chronik_wal::records::{Detail, Records};
 use chronik_wal::recovery::recover_image;
 use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex, ShardId, Term};
 
-use crate::fuzz_security;
+use crate::{fuzz_security, fuzz_tiered};
 
 /// Decompression limits, kept low because fuzzers run on small machines.
 const CAPS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, ratio_max: 1 << 10 };
@@ -38,7 +38,7 @@ const CAPS: DecompressCaps = DecompressCaps { bytes_max: 1 << 20, ratio_max: 1 <
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets. The names are those of the binaries in `tests/fuzz`.
-pub const TARGETS: [Target; 20] = [
+pub const TARGETS: [Target; 21] = [
     ("request", request),
     ("shape", shape),
     ("produce_response", produce_response),
@@ -55,6 +55,7 @@ pub const TARGETS: [Target; 20] = [
     ("partition", partition_files),
     ("identity", node_identity),
     ("raft_frame", raft_frame),
+    ("tiered", fuzz_tiered::formats),
     ("tls", fuzz_security::tls),
     ("login", fuzz_security::login),
     ("certificate", fuzz_security::certificate),

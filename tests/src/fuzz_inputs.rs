@@ -21,7 +21,7 @@ use chronik_wal::shard_wal::{ShardWal, WalConfig, slot_path, write_turn_blocking
 use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, RaftGroupId, RaftIndex, Term};
 
 use crate::fuzz_bodies::{partition_identity, wal_identity};
-use crate::fuzz_security;
+use crate::{fuzz_security, fuzz_tiered};
 
 /// The wire formats, byte for byte as Kafka 4.3.1 writes them.
 const GOLDEN: &str = include_str!("../../net/codec/src/tests/golden.txt");
@@ -56,6 +56,7 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
         "partition" => vec![partition()],
         "identity" => vec![identity()],
         "raft_frame" => raft_frames(),
+        "tiered" => fuzz_tiered::inputs(),
         target => fuzz_security::inputs(target).unwrap_or_else(|| panic!("no inputs for {target}")),
     }
 }

@@ -29,6 +29,24 @@ const DIRECTORY_IDS: [&str; 3] =
 
 const REPLICATED: [(&str, &str); 2] = [("default.replication.factor", "3"), ("min.insync.replicas", "2")];
 
+/// The configs of tiered storage, with short intervals and with the plug-in's recommended read-ahead.
+const TIERED: [(&str, &str); 14] = [
+    ("remote.log.storage.system.enable", "true"),
+    ("remote.log.storage.manager.class.name", "io.aiven.kafka.tieredstorage.RemoteStorageManager"),
+    ("remote.log.metadata.manager.listener.name", "PLAINTEXT"),
+    ("rlmm.config.remote.log.metadata.topic.replication.factor", "1"),
+    ("rlmm.config.remote.log.metadata.topic.min.isr", "1"),
+    ("rlmm.config.remote.log.metadata.topic.num.partitions", "4"),
+    ("remote.log.manager.task.interval.ms", "500"),
+    ("log.retention.check.interval.ms", "500"),
+    ("log.initial.task.delay.ms", "500"),
+    ("rsm.config.chunk.size", "4194304"),
+    ("rsm.config.storage.backend.class", "io.aiven.kafka.tieredstorage.storage.filesystem.FileSystemStorage"),
+    ("rsm.config.fetch.chunk.cache.class", "io.aiven.kafka.tieredstorage.fetch.cache.MemoryChunkCache"),
+    ("rsm.config.fetch.chunk.cache.size", "134217728"),
+    ("rsm.config.fetch.chunk.cache.prefetch.max.size", "16777216"),
+];
+
 /// The JVM options that Kafka's `kafka-server-start.sh` and `kafka-run-class.sh` use.
 const RELEASED: [&str; 9] = [
     "-Xms1G",
@@ -81,6 +99,15 @@ impl ReferenceKafka {
     pub fn start_as_released(count: usize, configs: &[(&str, &str)]) -> Self {
         let replicated: &[_] = if count == 3 { &REPLICATED } else { &[] };
         Self::start_nodes(count, &RELEASED, &[replicated, configs].concat())
+    }
+
+    /// Starts one node like [`Self::start_as_released`], with Aiven's tiered storage plug-in on `directory`.
+    #[must_use]
+    pub fn start_tiered(directory: &Path, configs: &[(&str, &str)]) -> Self {
+        let (plugin, root) = (toolchain::tiered_storage_plugin(), directory.display().to_string());
+        let places =
+            [("remote.log.storage.manager.class.path", &*plugin), ("rsm.config.storage.root", &root)];
+        Self::start_as_released(1, &[&TIERED[..], &places, configs].concat())
     }
 
     fn start_nodes(count: usize, jvm: &'static [&'static str], configs: &[(&str, &str)]) -> Self {

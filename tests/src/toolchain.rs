@@ -10,6 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+/// The Go module of the S3 server.
+const S3_SERVER: &str = "github.com/versity/versitygw/cmd/versitygw@v1.7.0";
+const GO_REMEDY: &str = "install Go 1.26 or newer and make sure that it can reach a module proxy";
+
 /// The Maven plugin that fetches the jars; pinned like everything else.
 const COPY_DEPENDENCIES: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies";
 
@@ -161,6 +165,39 @@ pub fn node_modules() -> PathBuf {
     paths::clients().join("node/node_modules")
 }
 
+/// Returns the S3 server versitygw, which is built from its Go module on first use.
+#[must_use]
+pub fn s3_server() -> PathBuf {
+    let (directory, _guard) = (paths::clients().join("s3"), lock::acquire("setup-s3"));
+    if !up_to_date(&directory, S3_SERVER.as_bytes()) {
+        let mut install = Command::new("go");
+        install.args(["install", S3_SERVER]).env("GOBIN", &directory).env("CGO_ENABLED", "0");
+        Toolchain::Go.run(&mut install, GO_REMEDY);
+        stamp(&directory, S3_SERVER.as_bytes());
+    }
+    directory.join("versitygw")
+}
+
+/// Returns the class path of Aiven's tiered storage plug-in for Kafka, which is downloaded on first use.
+#[must_use]
+pub fn tiered_storage_plugin() -> String {
+    let (directory, _guard) =
+        (paths::clients().join("tiered-storage"), lock::acquire("setup-tiered-storage"));
+    let pom = paths::client_source("java").join("tiered-pom.xml");
+    let wanted = contents(std::slice::from_ref(&pom));
+    if !up_to_date(&directory, &wanted) {
+        let mut maven = Command::new("mvn");
+        maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
+        maven.arg("-DexcludeGroupIds=org.apache.kafka,org.slf4j");
+        Toolchain::Java.run(
+            maven.arg(format!("-DoutputDirectory={}", directory.display())),
+            "install Maven (Debian: maven)",
+        );
+        stamp(&directory, &wanted);
+    }
+    format!("{}/*", directory.display())
+}
+
 /// Returns whether a toolchain's directory was built from exactly these sources.
 fn up_to_date(directory: &Path, sources: &[u8]) -> bool {
     std::fs::read(directory.join("stamp")).is_ok_and(|stamp| stamp == sources)
@@ -281,7 +318,7 @@ fn set_up_go() {
         .args(["build", "-mod=readonly", "-buildvcs=false", "-o"])
         .arg(go_program())
         .arg(".");
-    Toolchain::Go.run(&mut build, "install Go 1.26 or newer and make sure that it can reach a module proxy");
+    Toolchain::Go.run(&mut build, GO_REMEDY);
     stamp(&directory, &wanted);
 }
 

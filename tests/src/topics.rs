@@ -110,6 +110,14 @@ pub fn alter(connection: &mut Connection, topic: &str, configs: &[(&str, &str)])
     alter_resource(connection, TOPIC_RESOURCE, topic, configs);
 }
 
+/// Tries to set configs of a topic, and returns the error code.
+pub fn alter_code(connection: &mut Connection, topic: &str, configs: &[(&str, &str)]) -> i16 {
+    let request = alteration(TOPIC_RESOURCE, topic, configs);
+    let answer: IncrementalAlterConfigsResponse =
+        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &request).expect("a response");
+    answer.responses[0].error_code
+}
+
 /// Sets configs of a group.
 pub fn alter_group(connection: &mut Connection, group: &str, configs: &[(&str, &str)]) {
     alter_resource(connection, GROUP_RESOURCE, group, configs);

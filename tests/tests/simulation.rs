@@ -483,6 +483,13 @@ fn planted_bugs_of_tiered_storage_are_found() {
         (Bug::BlockUnchecked, 1, 20),
         (Bug::DroppedUnseen, 1, 13),
         (Bug::DeletesProposed, 3, 3),
+        (Bug::UploadsToAnyStore, 1, 1),
+        (Bug::TombstoneDropped, 1, 1),
+        (Bug::RestoreTrustsNewest, 1, 1),
+        (Bug::OrphanAboveList, 1, 1),
+        (Bug::UnreadableIsOrphan, 1, 1),
+        (Bug::TombstoneNotBackedUp, 1, 1),
+        (Bug::BackupSweptEarly, 1, 1),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -494,6 +501,9 @@ fn planted_bugs_of_tiered_storage_are_found() {
             match bug {
                 Bug::ClearTakesWholeTerm | Bug::AnyObjectCounts => {
                     RunPlan { operations: 1_200, crashes: 0, disk_faults: false, recreates: false, ..plan }
+                }
+                Bug::TombstoneNotBackedUp | Bug::BackupSweptEarly => {
+                    RunPlan { compacts: true, operations: 1_200, ..plan }
                 }
                 _ => plan,
             }

@@ -9,6 +9,7 @@
 //! - [`loads`]: loads that are measured on warmed-up nodes
 //! - [`produce`]: the produce loads
 //! - [`one`] and [`three`]: the other scenarios, for one node and for three nodes
+//! - `tiered`: the scenarios of tiered storage
 //! - `disk`: the performance of the raw disk, without a broker
 //! - [`table`]: medians, ratios and targets
 //!
@@ -28,6 +29,7 @@ pub mod secured;
 pub mod side;
 pub mod table;
 pub mod three;
+mod tiered;
 mod warm_up;
 
 use secured::Security;
@@ -130,6 +132,8 @@ pub struct Group {
 enum Run {
     /// Nodes that are newly started in each round.
     Fresh(fn(&mut Side, &Plan) -> Vec<Figure>),
+    /// Like `Fresh`, for scenarios that start their own nodes.
+    Own(fn(Kind, &Plan) -> Vec<Figure>),
     /// Warmed-up nodes of both sides, which keep running for all rounds.
     Warm(&'static [loads::Load]),
     /// Like `Warm`, with security enabled.
@@ -165,13 +169,12 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
             Run::Warm(loads) => (Security::None, loads),
             Run::Secured(security, loads) => (security, loads),
             Run::Fresh(run) => {
-                for round in 1..=plan.rounds {
-                    for kind in [Kind::Kafka, Kind::Chronik] {
-                        // Start new nodes, so that no scenario group inherits state from another.
-                        let mut side = Side::start(kind, nodes);
-                        record(&mut table, round, (Pairing::Defaults, kind), run(&mut side, plan), &mut say);
-                    }
-                }
+                // Start new nodes, so that no scenario group inherits state from another.
+                take_turns(plan, &mut table, &mut say, |kind| run(&mut Side::start(kind, nodes), plan));
+                continue;
+            }
+            Run::Own(run) => {
+                take_turns(plan, &mut table, &mut say, |kind| run(kind, plan));
                 continue;
             }
         };
@@ -181,6 +184,20 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
         }
     }
     table
+}
+
+/// Runs a scenario group for each side in turn, once per round.
+fn take_turns(
+    plan: &Plan,
+    table: &mut table::Table,
+    say: &mut impl FnMut(&str),
+    run: impl Fn(Kind) -> Vec<Figure>,
+) {
+    for round in 1..=plan.rounds {
+        for kind in [Kind::Kafka, Kind::Chronik] {
+            record(table, round, (Pairing::Defaults, kind), run(kind), say);
+        }
+    }
 }
 
 /// Warms up both sides with a load, then measures each of the load's configurations once per round.

@@ -32,6 +32,8 @@ pub fn groups() -> Vec<Group> {
         Group { name: "topics", run: Run::Fresh(topics) },
         Group { name: "restart", run: Run::Fresh(restart) },
         Group { name: "compaction", run: Run::Fresh(compaction::run) },
+        Group { name: "tiered", run: Run::Own(super::tiered::on_directory) },
+        Group { name: "s3", run: Run::Own(super::tiered::on_s3) },
     ]
 }
 

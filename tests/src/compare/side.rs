@@ -71,7 +71,35 @@ enum Nodes {
     Kafka(Box<ReferenceKafka>),
 }
 
+impl From<Broker> for Side {
+    fn from(broker: Broker) -> Self {
+        Self { nodes: Nodes::One(Box::new(broker)), tls: None }
+    }
+}
+
+impl From<Cluster> for Side {
+    fn from(cluster: Cluster) -> Self {
+        Self { nodes: Nodes::Three(Box::new(cluster)), tls: None }
+    }
+}
+
+impl From<ReferenceKafka> for Side {
+    fn from(kafka: ReferenceKafka) -> Self {
+        Self { nodes: Nodes::Kafka(Box::new(kafka)), tls: None }
+    }
+}
+
 impl Side {
+    /// Returns the admin address if this side is a single chronik node.
+    pub(super) fn admin_address(&self) -> Option<String> {
+        if let Nodes::One(broker) = &self.nodes { Some(broker.admin_address()) } else { None }
+    }
+
+    /// Returns the cluster if this side is three chronik nodes.
+    pub(super) fn cluster(&mut self) -> Option<&mut Cluster> {
+        if let Nodes::Three(cluster) = &mut self.nodes { Some(cluster) } else { None }
+    }
+
     /// Starts the nodes and waits until they respond.
     #[must_use]
     pub fn start(kind: Kind, nodes: usize) -> Self {

@@ -28,6 +28,7 @@ pub fn groups() -> Vec<Group> {
         Group { name: "large", run: Run::Fresh(large) },
         Group { name: "faults", run: Run::Fresh(faults) },
         Group { name: "topics", run: Run::Fresh(topics) },
+        Group { name: "tiered", run: Run::Own(super::tiered::wiped_node) },
     ]
 }
 

@@ -14,7 +14,7 @@ use super::setup::RunPlan;
 use super::world::Report;
 
 /// Each feature, with the report counter that shows it was used.
-const FEATURES: [(&str, &str); 17] = [
+const FEATURES: [(&str, &str); 19] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
     ("direct writes", "batches placed"),
@@ -32,6 +32,8 @@ const FEATURES: [(&str, &str); 17] = [
     ("write caching", "early acknowledgements"),
     ("segment pool", "segments reused"),
     ("read-ahead", "bytes read ahead"),
+    ("tiered storage", "objects read"),
+    ("backups in the store", "restores checked"),
 ];
 
 /// Each fault, with its report counters. The fault occurred if any of these counters is above zero.
@@ -88,6 +90,8 @@ impl RunPlan {
             caching: draw(0.4).then_some(Caching::Lossless),
             pools: draw(0.7),
             reads_ahead: draw(0.7),
+            tiers: draw(0.3),
+            store_faults: draw(0.8),
             ..all
         }
     }

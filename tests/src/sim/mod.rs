@@ -34,7 +34,7 @@
 //! history (`producers`), even for a topic that is truncated and re-created (`churn`). With `write.caching`,
 //! a batch can be acknowledged before it is committed. Each such *early acknowledgement* is tracked until the
 //! batch is committed, or until its loss is shown to be permitted (`caching`). Some runs have an object store
-//! with faults of its own (`store`) and tiered topics (`tiered`).
+//! with faults of its own (`store`) and tiered topics (`tiered`, `restore`).
 //!
 //! `tests/tests/simulation.rs` runs three kinds of tests: fresh seeds, a scripted workload that is crashed at
 //! every disk write, and planted bugs (deliberate defects that the checks must detect). A failure prints its
@@ -68,6 +68,7 @@ mod node;
 mod producers;
 mod queue;
 mod records;
+mod restore;
 mod rights;
 mod segments;
 mod setup;

@@ -317,6 +317,10 @@ pub fn data_setup(
 ) -> DataSetup {
     // A joining node's peer list has the founding nodes and the node itself.
     let listed = (0..founders).chain((number >= founders).then_some(number)).map(peer).collect();
+    let store_configs =
+        [("remote.log.storage.system.enable", "true"), ("remote.list.offsets.request.timeout.ms", "3000")];
+    let store_configs = store_configs.into_iter().filter(|_| limits.tiering.is_some());
+    let store_configs = store_configs.map(|(name, value)| (name.to_owned(), value.to_owned()));
     DataSetup {
         node: node_id(number),
         peers: if founders > 1 { listed } else { BTreeMap::new() },
@@ -324,7 +328,7 @@ pub fn data_setup(
         shards,
         wal: wal.clone(),
         limits: limits.clone(),
-        configs: broker_configs(number, founders),
+        configs: broker_configs(number, founders).into_iter().chain(store_configs).collect(),
         first_users: Vec::new(),
         recency: Arc::default(),
         files: Arc::new(FileCache::new(24)),

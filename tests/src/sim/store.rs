@@ -2,13 +2,14 @@
 //!
 //! While the workload runs, the store delays requests, fails them before or after executing them, executes
 //! failed writes and deletions seconds later, truncates and corrupts responses, hides objects that it has
-//! acknowledged, and is down for one node or for all. `tiered` checks what the nodes do with it.
+//! acknowledged, and is down for one node or for all. A node may also start with another bucket. `tiered`
+//! checks what the nodes do with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_core::shard::{Event, JobId};
-use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
+use chronik_wal::tiered::{Selector, StoreError, StoreRequest, StoreResponse, layout};
 use rand::Rng;
 
 use super::world::{Phase, World, WorldEvent};
@@ -34,11 +35,24 @@ pub struct StoreCall {
 /// The contents and the faults of the store.
 #[derive(Debug, Default)]
 pub(super) struct Store {
+    /// The objects, by their path within the cluster's directory.
     pub(super) objects: BTreeMap<String, Bytes>,
     /// Objects that exist, but that no request finds until the faults end.
     pub(super) hidden: BTreeSet<String>,
     /// The end of the current outage, and the only node that it affects.
     outage: (u64, Option<usize>),
+    /// Whether a node uses another, empty bucket, by node and its number of starts.
+    is_elsewhere: BTreeMap<(usize, u64), bool>,
+}
+
+impl Store {
+    /// Returns the objects below a directory, with their names relative to it.
+    pub(super) fn below(&self, directory: &str) -> impl Iterator<Item = (&str, &Bytes)> + use<'_> {
+        let prefix = format!("{directory}/");
+        self.objects
+            .range(prefix.clone()..)
+            .map_while(move |(path, object)| Some((path.strip_prefix(&prefix)?, object)))
+    }
 }
 
 fn unavailable() -> Result<StoreResponse, StoreError> {
@@ -60,7 +74,15 @@ impl World {
     }
 
     /// Sends a shard's request to the store.
-    pub(super) fn call_store(&mut self, node: usize, shard: usize, id: JobId, request: StoreRequest) {
+    pub(super) fn call_store(&mut self, node: usize, shard: usize, id: JobId, mut request: StoreRequest) {
+        let (StoreRequest::Put(path, _)
+        | StoreRequest::Get(path, _)
+        | StoreRequest::Head(path)
+        | StoreRequest::Delete(path)
+        | StoreRequest::Sweep(path, _)) = &mut request;
+        let cluster = self.nodes[node].snapshot.as_ref().and_then(|snapshot| snapshot.cluster_id.as_deref());
+        let within = cluster.and_then(|cluster| path.strip_prefix(cluster)?.strip_prefix('/'));
+        *path = within.expect("a cluster uses only its own directory").to_owned();
         let caller = Some(Caller(node, self.nodes[node].starts, shard, id));
         let delay_us_max = if self.store_fault(0.03, "slow store") { 1_500_000 } else { 5_000 };
         let delay_us = self.rng.random_range(100..delay_us_max);
@@ -80,7 +102,17 @@ impl World {
         let (until_us, only) = self.store.outage;
         let is_down =
             self.has_store_faults() && self.now_us() < until_us && only.is_none_or(|only| only == node);
-        let result = if is_down || self.store_fault(0.02, "store error") {
+        if self.rng.random_bool(0.1) {
+            self.inspect_store()?;
+        }
+        let result = if self.is_elsewhere(node, starts, &request) {
+            match request {
+                StoreRequest::Put(path, _) => {
+                    return Err(format!("node {node} uploads {path} to another bucket"));
+                }
+                _ => Err(StoreError::NotFound),
+            }
+        } else if is_down || self.store_fault(0.02, "store error") {
             unavailable()
         } else if self.store_fault(0.02, "store request executed late") {
             let delay_us = self.rng.random_range(0..LATE_US_MAX);
@@ -93,6 +125,17 @@ impl World {
             self.nodes[node].link_says(shard, STORE_LINK, Event::StoreDone(id, result), &mut self.rng);
         }
         Ok(())
+    }
+
+    /// Returns whether a request goes to another bucket. That is decided at the first request of each process,
+    /// unless the process creates the cluster's identity object.
+    fn is_elsewhere(&mut self, node: usize, starts: u64, request: &StoreRequest) -> bool {
+        if !self.store.is_elsewhere.contains_key(&(node, starts)) {
+            let is_elsewhere =
+                !matches!(request, StoreRequest::Put(..)) && self.store_fault(0.1, "another bucket");
+            self.store.is_elsewhere.insert((node, starts), is_elsewhere);
+        }
+        self.has_store_faults() && self.store.is_elsewhere[&(node, starts)]
     }
 
     fn visible(&self, path: &str) -> Result<Bytes, StoreError> {
@@ -110,7 +153,9 @@ impl World {
                     Some(before) if before != body => {
                         return Err(format!("{path} was overwritten with other bytes"));
                     }
-                    None if self.store_fault(0.004, "object hidden") => drop(self.store.hidden.insert(path)),
+                    None if path != layout::IDENTITY && self.store_fault(0.004, "object hidden") => {
+                        self.store.hidden.insert(path);
+                    }
                     _ => {}
                 }
             }
@@ -131,21 +176,17 @@ impl World {
                 return Ok(Ok(StoreResponse::Data(data.into())));
             }
             StoreRequest::Delete(path) => self.delete_object(&path)?,
-            StoreRequest::Sweep(directory, garbage) => {
-                let prefix = format!("{directory}/");
-                let paths = self.store.objects.range(prefix.clone()..).map(|(path, _)| path);
-                let listed = paths.take_while(|path| path.starts_with(&prefix));
-                for path in
-                    listed.filter(|path| garbage.includes(&path[prefix.len()..])).cloned().collect::<Vec<_>>()
-                {
-                    self.delete_object(&path)?;
-                }
+            StoreRequest::Sweep(directory, selection) => {
+                let mut selector = Selector::new(selection);
+                let selected: Vec<_> =
+                    self.store.below(&directory).filter_map(|(name, _)| selector.next(name)).collect();
+                selected.iter().try_for_each(|name| self.delete_object(&format!("{directory}/{name}")))?;
             }
         }
         Ok(Ok(StoreResponse::Done))
     }
 
-    fn delete_object(&mut self, path: &str) -> Result<(), String> {
+    pub(super) fn delete_object(&mut self, path: &str) -> Result<(), String> {
         self.check_deletion(path)?;
         self.store.hidden.remove(path);
         if self.store.objects.remove(path).is_some() {

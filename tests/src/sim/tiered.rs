@@ -5,6 +5,7 @@
 //! check what is read from tiered topics.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use chronik_core::shard::{Partition, TieringLimits};
 use chronik_wal::tiered::{Directory, Footer, Garbage, ObjectKey, ObjectList, Row};
@@ -26,7 +27,7 @@ pub(super) fn small_tiering_limits(rng: &mut SmallRng) -> TieringLimits {
         cache_bytes_max: 1 << rng.random_range(14..18),
         get_bytes_max: 4 << 10,
         failure_ms: 2_000,
-        lookup_timeout_ms: 3_000,
+        sweep_interval_ms: 4_000,
     }
 }
 
@@ -39,6 +40,8 @@ pub(super) struct TieredHistory {
     garbage: Garbage,
     /// The listed objects that are not garbage, by the offset at which they end.
     live: BTreeMap<KafkaOffset, Row>,
+    /// The highest tiered end of any list, even of one that was cleared since.
+    highest_end: KafkaOffset,
 }
 
 impl TieredHistory {
@@ -54,6 +57,7 @@ impl TieredHistory {
         if known != list {
             return Err(format!("its object list at index {index} is {list:?}, but another was {known:?}"));
         }
+        self.highest_end = self.highest_end.max(list.end());
         let before = self.garbage;
         self.garbage = Garbage {
             log_start: before.log_start.max(partition.log_start),
@@ -87,6 +91,12 @@ impl TieredHistory {
             }
             None => Ok(()),
         }
+    }
+
+    /// Returns the offsets that a restore must bring back, if there are any.
+    pub(super) fn restorable(&self, is_compacted: bool) -> Option<Range<KafkaOffset>> {
+        let end = if is_compacted { self.highest_end } else { self.end() };
+        Some(self.garbage.log_start..end).filter(|offsets| !offsets.is_empty())
     }
 
     /// Returns the offset up to which every record is deleted or in a live object.
@@ -130,6 +140,9 @@ impl World {
 
     /// Checks the tiered partitions and the cache of a shard.
     pub(super) fn check_tiered(&mut self, node: usize, shard: usize) -> Result<(), String> {
+        if let Some(snapshot) = self.nodes[node].snapshot.clone().filter(|_| self.plan.tiers) {
+            self.note_deleted_topics(&snapshot);
+        }
         let Some((host, limits)) = self.nodes[node].hosts.get(shard).zip(self.tiering_limits) else {
             return Ok(());
         };
@@ -142,7 +155,8 @@ impl World {
         }
         for partition in host.shard.partitions().values() {
             let directory = partition.directory();
-            if partition.tiered.is_some() || self.tiered.contains_key(&directory) {
+            let is_deleted = self.deleted_topics.contains_key(&directory.topic_id);
+            if !is_deleted && (partition.tiered.is_some() || self.tiered.contains_key(&directory)) {
                 let history = self.tiered.entry(directory).or_default();
                 history.check(partition, &self.store, self.phase == Phase::Work).map_err(|why| {
                     format!("{}-{} on node {node}: {why}", partition.name.topic, partition.name.index)
@@ -157,6 +171,11 @@ impl World {
         let (folder, name) = path.rsplit_once('/').ok_or("a path without a directory")?;
         let found = self.tiered.iter().find(|(directory, _)| directory.to_string() == folder);
         let (Some((directory, history)), Some(key)) = (found, ObjectKey::parse(name)) else { return Ok(()) };
+        if self.deleted_topics.contains_key(&directory.topic_id)
+            && !self.store.backup_has_topic(directory.topic_id)?
+        {
+            return Ok(());
+        }
         if history.live.get(&key.next).is_some_and(|row| row.key == key) {
             return Err(format!("{path} is deleted although it is listed; {:?}", history.garbage));
         }
@@ -194,7 +213,8 @@ impl World {
     fn check_partition_is_complete(&self, partition: &Partition) -> Result<(), String> {
         let (config, directory) = (&partition.config, partition.directory());
         let end = partition.objects().map(ObjectList::end).unwrap_or_default().max(partition.log_start);
-        if config.tiering.is_enabled && end < partition.last_stable_offset() {
+        let uploads = config.tiering.is_enabled || (self.plan.tiers && partition.is_compacted());
+        if uploads && end < partition.last_stable_offset() {
             return Err(format!(
                 "the records from offset {end} to {} were not uploaded",
                 partition.last_stable_offset()
@@ -203,7 +223,7 @@ impl World {
         let (Some(list), Some(history)) = (partition.objects(), self.tiered.get(&directory)) else {
             return Ok(());
         };
-        if list.is_in_use() && !config.tiering.is_enabled {
+        if list.is_in_use() && !uploads {
             return Err("tiered storage is disabled, but the list was not cleared".to_owned());
         }
         // The entry for a local start at the end of the log closes the active segment on every replica.
@@ -211,7 +231,7 @@ impl World {
             return Err(format!("the segments from offset {} were not deleted", partition.local_start()));
         }
         let later_bytes: u64 = history.live.values().skip(1).map(|row| u64::from(row.body_bytes)).sum();
-        if config.retention_bytes.is_some_and(|bytes| later_bytes >= bytes) {
+        if config.tiering.is_enabled && config.retention_bytes.is_some_and(|bytes| later_bytes >= bytes) {
             return Err(format!("the oldest object was kept although {later_bytes} bytes follow it"));
         }
         let prefix = format!("{directory}/");

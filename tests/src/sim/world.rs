@@ -158,6 +158,7 @@ pub struct World {
     pub(super) sharers: ShareConsumers,
     pub(super) store: Store,
     pub(super) tiered: BTreeMap<Directory, TieredHistory>,
+    pub(super) deleted_topics: super::restore::DeletedTopics,
     pub(super) tiering_limits: Option<TieringLimits>,
     /// The healthy period of each node.
     pub(super) steady: Vec<Steady>,
@@ -236,6 +237,7 @@ impl World {
             sharers: ShareConsumers::default(),
             store: Store::default(),
             tiered: BTreeMap::new(),
+            deleted_topics: BTreeMap::new(),
             tiering_limits: limits.tiering,
             steady: vec![Steady::default(); plan.nodes],
             queue: Queue::new(),
@@ -275,7 +277,9 @@ impl World {
             }
         }
         self.resolve_early_acks(true).map_err(|why| self.failure_message(&why))?;
-        self.check_tiering_is_complete().map_err(|why| self.failure_message(&why))?;
+        self.check_tiering_is_complete()
+            .and_then(|()| self.check_final_store())
+            .map_err(|why| self.failure_message(&why))?;
         self.report.disk_steps += self.nodes.iter().map(|node| node.disk.steps()).sum::<u64>();
         let placed = self.nodes.iter().map(|node| node.placed).sum();
         if placed > 0 {

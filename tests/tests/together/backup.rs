@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 const SERVER: &str = "target/release/chronik-server";
 
 /// A directory in which the commands of the page run.
-struct Machine(tempfile::TempDir);
+pub(super) struct Machine(pub(super) tempfile::TempDir);
 
 impl Machine {
     fn command(&self, line: &str) -> Command {
@@ -24,17 +24,17 @@ impl Machine {
         command
     }
 
-    fn try_run(&self, line: &str) -> Output {
+    pub(super) fn try_run(&self, line: &str) -> Output {
         self.command(line).output().expect("sh starts")
     }
 
-    fn run(&self, line: &str) -> String {
+    pub(super) fn run(&self, line: &str) -> String {
         let output = self.try_run(line);
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    fn spawn(&self, line: &str, id: usize) -> Process {
+    pub(super) fn spawn(&self, line: &str, id: usize) -> Process {
         let mut command = self.command(&format!("exec {}", line.trim_end_matches('&')));
         Process::start("chronik-server", &mut command, &self.0.path().join(format!("{id}.log")))
             .expect("chronik-server starts")
@@ -47,7 +47,7 @@ impl Machine {
         )
     }
 
-    fn wait_healthy(&self) {
+    pub(super) fn wait_healthy(&self) {
         eventually("the cluster is healthy", TIMEOUT, || {
             self.try_run(&format!("{SERVER} cluster health")).status.success()
         });
@@ -64,7 +64,7 @@ impl Machine {
     }
 }
 
-fn stop(nodes: &mut [Process]) {
+pub(super) fn stop(nodes: &mut [Process]) {
     nodes.iter().for_each(|node| node.signal(libc::SIGTERM));
     nodes.iter_mut().for_each(|node| assert!(node.wait(TIMEOUT).expect("the node exits").success()));
 }

@@ -1,5 +1,5 @@
 //! Every client must read the latest record of each key from a compacted topic, without stalling at the
-//! offsets of removed records.
+//! offsets of removed records. It must also read a topic whose records are only in the object store.
 
 use super::client_java::{all_files, dump};
 use super::compacted_cluster::{TOPIC, read_replica};
@@ -11,7 +11,7 @@ use chronik_tests::program::{go, java, node, python, run};
 use chronik_tests::records::now_ms;
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::create;
-use chronik_tests::{lock, wire::Connection};
+use chronik_tests::{lock, store, wire::Connection};
 use chronik_wal::records::BatchBuilder;
 use std::process::Command;
 use std::time::Duration;
@@ -45,15 +45,7 @@ fn fill(broker: &Broker) {
     produce(&mut connection, "last", "record", timestamp + 1_000);
 }
 
-#[test]
-#[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
-fn every_client_reads_a_compacted_topic_to_its_end() {
-    let _machine = lock::machine_shared();
-    let options = Options::default().kafka("log.cleaner.backoff.ms", "100");
-    let mut broker = Broker::start_with("compaction", options);
-    fill(&broker);
-    let mut connection = broker.connect();
-    eventually("the topic is compacted", Duration::from_secs(60), || read_replica(&mut connection).1 < 50);
+fn read_with_every_client(broker: &Broker) {
     let read = |toolchain: Toolchain, scenario: &str, command: &dyn Fn() -> Command| {
         if toolchain.ready() {
             run(scenario, command().arg(scenario).arg(broker.address()));
@@ -66,6 +58,18 @@ fn every_client_reads_a_compacted_topic_to_its_end() {
     read(Toolchain::Go, "compacted", &go);
     read(Toolchain::Go, "sarama-compacted", &go);
     read(Toolchain::Node, "compacted", &node);
+}
+
+#[test]
+#[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
+fn every_client_reads_a_compacted_topic_to_its_end() {
+    let _machine = lock::machine_shared();
+    let options = Options::default().kafka("log.cleaner.backoff.ms", "100");
+    let mut broker = Broker::start_with("compaction", options);
+    fill(&broker);
+    let mut connection = broker.connect();
+    eventually("the topic is compacted", Duration::from_secs(60), || read_replica(&mut connection).1 < 50);
+    read_with_every_client(&broker);
     broker.kill();
     broker.restart();
     if Toolchain::Java.ready() {
@@ -74,4 +78,27 @@ fn every_client_reads_a_compacted_topic_to_its_end() {
         let segments = all_files(&broker.data_dir().join("data"), TOPIC, ".log");
         dump(&segments, &["--deep-iteration", "--print-data-log"]);
     }
+}
+
+/// The clients run the same checks, on a tiered topic that has only the latest values.
+#[test]
+#[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
+fn every_client_reads_a_tiered_topic_from_its_first_offset() {
+    let _machine = lock::machine_shared();
+    let bucket = chronik_tests::paths::scratch("tiered-clients");
+    let broker = Broker::start_with(
+        "tiered-clients",
+        super::tiered_topics::with_store(Options::default(), bucket.path()),
+    );
+    let mut connection = broker.connect();
+    create(&mut connection, TOPIC, 1, &store::TIERED);
+    for number in 0..10 {
+        produce(&mut connection, &format!("key-{number}"), "newest", now_ms());
+        if number % 4 == 1 {
+            store::wait_until_remote(&mut connection, TOPIC, 0);
+        }
+    }
+    produce(&mut connection, "last", "record", now_ms());
+    store::wait_until_remote(&mut connection, TOPIC, 0);
+    read_with_every_client(&broker);
 }

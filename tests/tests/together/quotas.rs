@@ -24,7 +24,7 @@ const FREE: usize = 55;
 const CLIENT: &str = "chronik-tests";
 
 /// Sets a quota for `client_id`, or the default quota for all client ids if it is `None`.
-fn limit(connection: &mut Connection, client_id: Option<&str>, key: &'static str, value: f64) {
+pub(super) fn limit(connection: &mut Connection, client_id: Option<&str>, key: &'static str, value: f64) {
     let part =
         EntityData::default().with_entity_type(text("client-id")).with_entity_name(client_id.map(text));
     let change = OpData::default().with_key(text(key)).with_value(value);

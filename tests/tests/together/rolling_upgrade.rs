@@ -12,7 +12,8 @@ use chronik_tests::broker::server_binary;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::groups::{FROM_START, ShareTestMember, init_share_group, joining};
 use chronik_tests::process::eventually;
-use chronik_tests::topics::{alter_group, create_replicated, create_replicated_code};
+use chronik_tests::store::{TIERED, list_offset};
+use chronik_tests::topics::{alter_code, alter_group, create_replicated, create_replicated_code};
 use chronik_tests::workload::{self, Load};
 use chronik_tests::{lock, report};
 
@@ -44,7 +45,12 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     let _machine = lock::machine_shared();
     let older = PathBuf::from(std::env::var_os("CHRONIK_TEST_OLDER").expect("CHRONIK_TEST_OLDER is set"));
     let newer = server_binary();
-    let mut cluster = Cluster::prepare("rolling-upgrade", Options::default());
+    let mut cluster = Cluster::prepare(
+        "rolling-upgrade",
+        Options::default().kafka("log.retention.check.interval.ms", "500"),
+    );
+    let store =
+        format!("[store]\nurl = {:?}\nupload_interval_ms = 300\n", cluster.directory().join("bucket"));
     (1..=3).for_each(|node| cluster.spawn_version(node, &older));
     cluster.wait_formed(FORM_TIMEOUT);
     let must_wait = !offers_consumer_groups(&cluster);
@@ -59,8 +65,17 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
             assert_eq!(error_of_joining(&cluster, 1) == UNSUPPORTED_VERSION, must_wait, "step {step}");
             let cached = create_replicated_code(&mut cluster.connect(1), "cached", 1, -1, &CACHING);
             assert_eq!(cached, INVALID_CONFIG, "step {step}");
+            let tiered = create_replicated_code(&mut cluster.connect(1), "tiered", 1, -1, &TIERED);
+            assert_eq!(tiered, INVALID_CONFIG, "step {step}");
         }
         cluster.stop(node);
+        if (node, version) == (2, &older) {
+            // A rollback begins with one start without the store, which lowers the data directory's level.
+            cluster.set_more(node, "");
+            cluster.restart(node);
+            cluster.stop(node);
+        }
+        cluster.set_more(node, if *version == newer { &store } else { "" });
         cluster.spawn_version(node, version);
         cluster.wait_healthy(FORM_TIMEOUT);
         for asked in 1..=3 {
@@ -79,5 +94,18 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     init_share_group(&addresses, "load", "load", 3);
     let leader = cluster.leader("load", 0);
     assert_eq!(ShareTestMember::new(&cluster.address(leader), "load", "one").take(5), [(0, 4, 1)]);
+    eventually("tiered storage can be enabled", FORM_TIMEOUT, || {
+        alter_code(&mut cluster.connect(1), "load", &TIERED) == 0
+    });
+    eventually("records of the older version are only in the store", FORM_TIMEOUT, || {
+        list_offset(&mut cluster.connect(leader), "load", 0, -4).1 > 0
+    });
     report(&format!("{:?}", load.finish(&addresses).assert_clean(1_800)));
+    cluster.stop(1);
+    let refused = std::process::Command::new(&older)
+        .args(["start", "--data-dir"])
+        .arg(cluster.data_dir(1))
+        .output()
+        .expect("it runs");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("has version 3"), "{refused:?}");
 }

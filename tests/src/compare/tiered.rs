@@ -1,0 +1,325 @@
+//! The scenarios of tiered storage.
+//!
+//! On a directory, chronik is compared with Kafka and Aiven's plug-in, each with a cache of 128 MiB and objects
+//! of 32 MiB. chronik syncs its objects, and the plug-in does not. The S3 scenarios and the three-node scenario
+//! measure chronik alone, because the plug-in's S3 part is not on Maven Central.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use chronik_net::codec::ErrorCode;
+use serde_json::Value;
+
+use super::loads::measured;
+use super::one::at;
+use super::side::{Kind, Side, cpu_seconds};
+use super::{Figure, Plan, Target, disk};
+use crate::broker::{self, Broker, server_binary};
+use crate::cluster::{Cluster, Options};
+use crate::process::eventually;
+use crate::program::run;
+use crate::reference::ReferenceKafka;
+use crate::store::{S3Server, StoreFault, StoreProxy, files_below, list_offset};
+use crate::wire::Connection;
+use crate::{http, paths, records, topics};
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+const MESSAGE_BYTES: u64 = 1_024;
+const PRODUCER: &str = "--client native --clients 2 -c 4000 -s 1024 --acks all -w 0s";
+const READER: &str = "-m consume -c 2 --client native -w 0s -d 600s";
+
+const SEGMENTS: (&str, &str) = ("segment.bytes", "33554432");
+const TIERED: [(&str, &str); 2] = [("remote.storage.enable", "true"), ("local.retention.ms", "1000")];
+
+/// The broker configs of both sides.
+const CONFIGS: [(&str, &str); 2] =
+    [("log.retention.check.interval.ms", "500"), ("log.segment.delete.delay.ms", "1000")];
+
+fn start_chronik(flags: &[String], upload_interval_ms: u64) -> Side {
+    let options = CONFIGS
+        .iter()
+        .fold(broker::Options::default().shards(0), |options, (name, value)| options.kafka(name, value));
+    let options = flags.iter().fold(options, |options, flag| options.argument(flag));
+    Side::from(Broker::start_with(
+        "compare",
+        options.argument(&format!("--store-upload-interval-ms={upload_interval_ms}")),
+    ))
+}
+
+fn bytes_below(directory: &Path) -> u64 {
+    files_below(directory).iter().flat_map(|path| path.metadata()).map(|file| file.len()).sum()
+}
+
+impl Side {
+    fn connect(&self) -> Connection {
+        Connection::open(&self.addresses()[0])
+    }
+
+    /// Returns a metric of tiered storage, or `None` for Kafka.
+    fn store_metric(&self, name: &str) -> Option<f64> {
+        self.admin_address().map(|admin| http::metric(&admin, &format!("chronik_store_{name}")))
+    }
+
+    fn fill(&mut self, topic: &str, bytes: u64) {
+        self.bench(topic, &format!("{PRODUCER} -d 600s -n {}", bytes / MESSAGE_BYTES));
+    }
+
+    fn wait_until_remote(&self, topic: &str, partitions: i32) {
+        let mut connection = self.connect();
+        for partition in 0..partitions {
+            eventually("the partition is only in the store", TIMEOUT, || {
+                list_offset(&mut connection, topic, partition, -4)
+                    == list_offset(&mut connection, topic, partition, -1)
+            });
+        }
+    }
+
+    fn fill_remote(&mut self, topic: &str, partitions: i32, bytes: u64) {
+        self.create(topic, partitions, &[&TIERED[..], &[SEGMENTS]].concat());
+        self.fill(topic, bytes);
+        self.wait_until_remote(topic, partitions);
+    }
+
+    /// Enables tiered storage for a topic that has `bytes` already, and measures the upload of nine tenths.
+    fn upload_backlog(&mut self, scenario: &'static str, bucket: &Path, bytes: u64) -> Vec<Figure> {
+        self.create("backlog", 1, &[SEGMENTS]);
+        self.fill("backlog", bytes);
+        run("sync", &mut std::process::Command::new("sync"));
+        let puts = |side: &Self| side.store_metric("requests_total{operation=\"put\"");
+        let (stored, cpu, puts_before, begun) =
+            (bytes_below(bucket), self.cpu_seconds(), puts(self), Instant::now());
+        topics::alter(&mut self.connect(), "backlog", &TIERED);
+        let mut connection = self.connect();
+        eventually("the backlog is uploaded", TIMEOUT, || {
+            list_offset(&mut connection, "backlog", 0, -5).1.unsigned_abs() >= bytes / MESSAGE_BYTES / 10 * 9
+        });
+        let (seconds, cpu) = (begun.elapsed().as_secs_f64(), self.cpu_seconds() - cpu);
+        let mut figures = vec![
+            Figure::new(scenario, "throughput", "MB/s", bytes as f64 * 0.9 / 1e6 / seconds),
+            Figure::new(scenario, "broker CPU per GB", "s", cpu * 1e9 / (bytes as f64 * 0.9)),
+        ];
+        self.wait_until_remote("backlog", 1);
+        let gib = (bytes_below(bucket) - stored) as f64 / f64::from(1 << 30);
+        let per_gib = puts(self).zip(puts_before).map(|(after, before)| (after - before) / gib);
+        figures.extend(per_gib.map(|count| {
+            Figure::new(scenario, "PUTs per GiB", "", count).aims(Target::AtMostAbsolute(33.0))
+        }));
+        figures
+    }
+
+    /// Reads a topic that is only in the store. `loaded_max` is the target for the bytes loaded per byte served.
+    fn read_cold(
+        &mut self,
+        scenario: &'static str,
+        topic: &str,
+        bytes: u64,
+        rate: Option<Target>,
+        loaded_max: f64,
+    ) -> Vec<Figure> {
+        let before = self.store_metric("loaded_bytes_total");
+        let served_before = self.store_metric("served_bytes_total");
+        let (found, cpu) = measured(self, topic, &format!("{READER} -n {}", bytes / MESSAGE_BYTES));
+        let mut figures = vec![
+            Figure {
+                target: rate,
+                ..Figure::new(scenario, "throughput", "MB/s", at(&found, "/megabytes_per_second"))
+            },
+            Figure::new(scenario, "broker CPU per GB", "s", cpu * 1e9 / at(&found, "/bytes")),
+            Figure::new(scenario, "resident memory afterwards", "MiB", self.resident_mebibytes()),
+        ];
+        let growth = |name, before: Option<f64>| Some(self.store_metric(name)? - before?);
+        let ratio = growth("loaded_bytes_total", before).zip(growth("served_bytes_total", served_before));
+        let ratio = ratio.map(|(loaded, served)| {
+            Figure::new(scenario, "bytes loaded per byte served", "", loaded / served)
+        });
+        figures.extend(ratio.map(|figure| figure.aims(Target::AtMostAbsolute(loaded_max))));
+        figures
+    }
+
+    /// Produces at a fixed rate. Returns the report and the broker's CPU seconds per GB.
+    fn produce_paced(&mut self, topic: &str, per_second: u64, time: Duration) -> (Value, f64) {
+        let (found, cpu) =
+            measured(self, topic, &format!("{PRODUCER} --rate-limit {per_second} -d {}s", time.as_secs()));
+        let cpu = cpu * 1e9 / at(&found, "/bytes");
+        (found, cpu)
+    }
+}
+
+/// Compares both sides on a directory.
+pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Figure> {
+    const STEADY: &str = "tiered, directory: producing at 50 MB/s, 4 partitions";
+    const UPLOAD: &str = "tiered, directory: uploading a backlog";
+    let (directory, bytes) = (paths::scratch("compare-bucket"), plan.restart_bytes);
+    let mut side = match kind {
+        Kind::Chronik => start_chronik(&[format!("--store-url={}", directory.path().display())], 5_000),
+        Kind::Kafka => Side::from(ReferenceKafka::start_tiered(directory.path(), &CONFIGS)),
+    };
+    // The first topic warms up producing, uploading and reading.
+    side.fill_remote("wide", 64, bytes);
+    side.bench("wide", &format!("{READER} -n {}", bytes / MESSAGE_BYTES));
+    let mut figures = side.upload_backlog(UPLOAD, directory.path(), bytes);
+    if kind == Kind::Chronik {
+        let share =
+            Figure::new(UPLOAD, "throughput / raw disk throughput", "", figures[0].value / disk::rate());
+        figures.push(share.aims(Target::AtLeastAbsolute(0.7)));
+    }
+    for (scenario, topic) in [
+        ("tiered, directory: cold read, 1 partition", "backlog"),
+        ("tiered, directory: cold read, 64 partitions", "wide"),
+    ] {
+        figures.extend(side.read_cold(scenario, topic, bytes, Some(Target::AtLeast(1.0)), 1.1));
+    }
+    side.create("local", 4, &[SEGMENTS]);
+    side.create("steady", 4, &[SEGMENTS, TIERED[0]]);
+    let [(_, local_cpu), (found, cpu)] =
+        ["local", "steady"].map(|topic| side.produce_paced(topic, 50_000, 2 * plan.load));
+    figures.extend([
+        Figure::new(STEADY, "p99", "ms", at(&found, "/latency/p99_ms")).aims(Target::AtMost(1.0)),
+        Figure::new(STEADY, "broker CPU per GB", "s", cpu),
+        Figure::new(STEADY, "of which for tiering", "s", cpu - local_cpu).aims(Target::AtMostAbsolute(2.0)),
+    ]);
+    let lag = side.store_metric("upload_lag_bytes").map(|bytes| bytes / 4.0 / f64::from(1 << 20));
+    figures.extend(lag.map(|mib| {
+        Figure::new(STEADY, "upload lag per partition at the end", "MiB", mib)
+            .aims(Target::AtMostAbsolute(64.0))
+    }));
+    figures
+}
+
+/// Measures chronik on the S3 server: directly, and through a proxy with the latency and rate of Amazon S3.
+pub(super) fn on_s3(kind: Kind, plan: &Plan) -> Vec<Figure> {
+    const UPLOAD: &str = "tiered, S3: uploading a backlog";
+    if kind == Kind::Kafka {
+        return Vec::new();
+    }
+    let (server, bytes) = (S3Server::start(), plan.restart_bytes);
+    let proxy = StoreProxy::start(server.port());
+    let flags =
+        |prefix: &str, port| [&[format!("--store-url=s3://test/{prefix}")][..], &server.flags(port)].concat();
+    let mut side = start_chronik(&flags("direct", server.port()), 5_000);
+    let server_cpu = cpu_seconds(server.process_id());
+    let mut figures = side.upload_backlog(UPLOAD, &server.bucket("test"), bytes);
+    figures[0].target = Some(Target::AtLeastAbsolute(150.0));
+    figures.push(Figure::new(
+        UPLOAD,
+        "S3 server's CPU per GB",
+        "s",
+        (cpu_seconds(server.process_id()) - server_cpu) * 1e9 / bytes as f64,
+    ));
+    let direct = Some(Target::AtLeastAbsolute(400.0));
+    figures.extend(side.read_cold("tiered, S3: cold read, 1 partition", "backlog", bytes, direct, 1.1));
+    side.fill_remote("wide", 64, bytes);
+    figures.extend(side.read_cold("tiered, S3: cold read, 64 partitions", "wide", bytes, direct, 1.1));
+    drop(side);
+
+    let mut side = start_chronik(&flags("distant", proxy.port()), 5_000);
+    let distant = Some(Target::AtLeastAbsolute(250.0));
+    for (scenario, topic, partitions, rate, loaded_max) in [
+        ("tiered, distant S3: cold read, 1 partition", "one", 1, distant, 1.1),
+        ("tiered, distant S3: cold read, 64 partitions", "wide", 64, distant, 1.1),
+        ("tiered, distant S3: cold read, 1,000 partitions", "many", 1_000, None, 1.5),
+    ] {
+        proxy.set(StoreFault::None);
+        side.fill_remote(topic, partitions, bytes);
+        proxy.set(StoreFault::Distant);
+        figures.extend(side.read_cold(scenario, topic, bytes, rate, loaded_max));
+    }
+    figures.extend(stall(&mut side, &proxy));
+    drop(side);
+    figures.push(restore(&flags("distant", proxy.port()), &server));
+    figures.extend(first_record(&flags("deep", proxy.port()), &proxy));
+    figures
+}
+
+fn stall(side: &mut Side, proxy: &StoreProxy) -> Vec<Figure> {
+    const STALL: &str = "tiered, S3 stalled for 60 s: producing at 20 MB/s";
+    side.create("stalled", 4, &[SEGMENTS, TIERED[0]]);
+    let [before, during] = [(StoreFault::None, 20), (StoreFault::Stall, 60)].map(|(fault, seconds)| {
+        proxy.set(fault);
+        side.produce_paced("stalled", 20_000, Duration::from_secs(seconds)).0
+    });
+    proxy.set(StoreFault::Distant);
+    let begun = Instant::now();
+    eventually("the uploads catch up", TIMEOUT, || side.store_metric("upload_lag_bytes") == Some(0.0));
+    let p99 = at(&during, "/latency/p99_ms") / at(&before, "/latency/p99_ms");
+    vec![
+        Figure::new(STALL, "failed messages", "", at(&during, "/failed")).aims(Target::AtMostAbsolute(0.0)),
+        Figure::new(STALL, "p99 / p99 before", "", p99).aims(Target::AtMostAbsolute(1.2)),
+        Figure::new(STALL, "time to catch up", "s", begun.elapsed().as_secs_f64())
+            .aims(Target::AtMostAbsolute(60.0)),
+    ]
+}
+
+fn restore(flags: &[String], server: &S3Server) -> Figure {
+    let (side, begun) = (start_chronik(flags, 5_000), Instant::now());
+    let mut command = std::process::Command::new(server_binary());
+    command.args(["cluster", "restore", "--from", "s3://test/distant", "-b", &side.addresses()[0]]);
+    run("cluster restore", command.arg("--store-credentials").arg(server.key_file()));
+    let scenario = "tiered, distant S3: restoring 1,069 partitions";
+    Figure::new(scenario, "time until all are served", "s", begun.elapsed().as_secs_f64())
+        .aims(Target::AtMostAbsolute(30.0))
+}
+
+/// Measures the first fetch at a random offset, with an empty cache.
+fn first_record(flags: &[String], proxy: &StoreProxy) -> Vec<Figure> {
+    const SEEK: &str = "tiered, distant S3: first record at a random offset, 1,100 objects";
+    proxy.set(StoreFault::None);
+    let mut side = start_chronik(flags, 100);
+    side.create("deep", 1, &TIERED);
+    let (mut connection, mut end) = (side.connect(), 0);
+    eventually("there are enough objects", TIMEOUT, || {
+        end =
+            connection.produce("deep", 0, records::batch(&[[7; 1_000]; 10])).expect("a response").base_offset;
+        side.store_metric("requests_total{operation=\"put\"") > Some(1_100.0)
+    });
+    side.wait_until_remote("deep", 1);
+    proxy.set(StoreFault::Distant);
+    let (mut slowest, mut gets_max) = (Duration::ZERO, 0f64);
+    for _ in 0..5 {
+        side.kill(1);
+        side.restart(1);
+        let (mut connection, begun, offset) = (side.connect(), Instant::now(), rand::random_range(0..end));
+        let answer = connection.fetch("deep", 0, offset, 5_000).expect("a response");
+        assert!(answer.error == ErrorCode::None && !answer.records.is_empty(), "{answer:?}");
+        slowest = slowest.max(begun.elapsed());
+        gets_max = gets_max.max(side.store_metric("requests_total{operation=\"get\"").unwrap_or_default());
+    }
+    vec![
+        Figure::new(SEEK, "slowest of 5", "ms", slowest.as_secs_f64() * 1e3)
+            .aims(Target::AtMostAbsolute(300.0)),
+        Figure::new(SEEK, "most GETs", "", gets_max).aims(Target::AtMostAbsolute(4.0)),
+    ]
+}
+
+/// Measures how long a wiped node takes to be in sync again.
+pub(super) fn wiped_node(kind: Kind, plan: &Plan) -> Vec<Figure> {
+    if kind == Kind::Kafka {
+        return Vec::new();
+    }
+    let (directory, bytes) = (paths::scratch("compare-bucket"), 4 * plan.restart_bytes);
+    let mut options = CONFIGS
+        .iter()
+        .fold(Options::default().shards(&[1, 1, 1]), |options, (name, value)| options.kafka(name, value));
+    options.settings.push(format!("store.url = {:?}", directory.path()));
+    let mut side = Side::from(Cluster::start_with("compare", options));
+    side.create("t", 4, &[TIERED[0], SEGMENTS, ("local.retention.bytes", "50000000")]);
+    side.fill("t", bytes);
+    side.wait_until_idle();
+    let cluster = side.cluster().expect("three nodes of chronik");
+    cluster.kill(3);
+    let local = bytes_below(&cluster.data_dir(3).join("data"));
+    cluster.wipe(3);
+    let begun = Instant::now();
+    cluster.restart(3);
+    cluster.wait("the node is ready", TIMEOUT, |cluster| {
+        http::get(&cluster.admin_address(3), "/health/ready").is_ok_and(|(status, _)| status == 200)
+    });
+    cluster.wait_in_sync("t", TIMEOUT);
+    let scenario = "tiered, directory: replacing a wiped node";
+    vec![
+        Figure::new(scenario, "time until it is in sync", "s", begun.elapsed().as_secs_f64())
+            .aims(Target::AtMostAbsolute(10.0)),
+        Figure::new(scenario, "data in the store", "MiB", (bytes_below(directory.path()) >> 20) as f64),
+        Figure::new(scenario, "data on the node before", "MiB", (local >> 20) as f64),
+    ]
+}

@@ -1,0 +1,256 @@
+//! Wipes all disks of three nodes, and restores the cluster from its store: twice, so that the second restore
+//! needs the objects of two earlier clusters.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::server_binary;
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::process::eventually;
+use chronik_tests::records::{now_ms, read_from};
+use chronik_tests::store::{TIERED, TIMEOUT, files_below, list_offset, objects_below, wait_until_remote};
+use chronik_tests::topics::{alter, create_replicated, delete, delete_records};
+use chronik_tests::{http, lock, paths};
+use chronik_wal::records::BatchBuilder;
+use serde_json::Value;
+
+const COMPACTED: [(&str, &str); 4] = [
+    ("cleanup.policy", "compact"),
+    ("segment.ms", "200"),
+    ("min.cleanable.dirty.ratio", "0.01"),
+    ("delete.retention.ms", "0"),
+];
+
+/// Returns the options of three nodes that upload to `url` without delay.
+pub(super) fn options(url: &str) -> Options {
+    let mut options = Options::default().fixed_leaders().kafka("log.retention.check.interval.ms", "200");
+    options.settings.extend([format!("store.url = {url:?}"), "store.upload_interval_ms = 300".to_owned()]);
+    options.kafka("log.cleaner.backoff.ms", "100").kafka("offsets.topic.num.partitions", "3")
+}
+
+/// Runs a command that must fail, and returns all its output.
+pub(super) fn refusal(bootstrap: &str, arguments: &str) -> String {
+    let output = Command::new(server_binary())
+        .args(arguments.split(' '))
+        .args(["-b", bootstrap])
+        .output()
+        .expect("it starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{arguments}: {text}");
+    text
+}
+
+struct Site {
+    cluster: Cluster,
+    bucket: PathBuf,
+    /// The records of each partition of `events`, by offset.
+    events: [BTreeMap<i64, String>; 3],
+}
+
+impl Site {
+    fn json(&self, arguments: &str) -> Value {
+        serde_json::from_str(&self.cluster.command(&format!("{arguments} --json"))).expect("JSON")
+    }
+
+    fn leader(&mut self, topic: &str, partition: i32) -> chronik_tests::wire::Connection {
+        let leader = self.cluster.leader(topic, partition);
+        self.cluster.connect(leader)
+    }
+
+    /// Produces to every partition of `events`, in several objects, and waits until only the store has them.
+    fn produce_events(&mut self, label: &str) {
+        for round in 0..3 {
+            for (partition, events) in (0..).zip(&mut self.events) {
+                let values: Vec<String> = (0..5).map(|number| format!("{label}-{round}-{number}")).collect();
+                let (_, base) = self.cluster.produce(
+                    "events",
+                    partition,
+                    &values.iter().map(String::as_str).collect::<Vec<_>>(),
+                );
+                assert_eq!(base, events.last_key_value().map_or(0, |(offset, _)| offset + 1));
+                events.extend((base..).zip(values));
+            }
+            (0..3).for_each(|partition| {
+                wait_until_remote(&mut self.leader("events", partition), "events", partition)
+            });
+        }
+    }
+
+    fn set_key(&mut self, key: &str, value: Option<&str>) {
+        eventually("the record is acknowledged", TIMEOUT, || {
+            let mut builder = BatchBuilder::new();
+            builder.push(now_ms(), Some(key.as_bytes()), value.map(str::as_bytes));
+            self.leader("table", 0)
+                .produce("table", 0, builder.build().unwrap())
+                .is_ok_and(|answer| answer.error == ErrorCode::None)
+        });
+    }
+
+    /// Returns the offset and the value of each key of `table` that is not deleted.
+    fn table(&self) -> BTreeMap<String, (i64, String)> {
+        let mut table = BTreeMap::new();
+        for line in self.cluster.command("consume table --from beginning --until-end --json").lines() {
+            let record: Value = serde_json::from_str(line).expect("JSON");
+            let key = record["key"].as_str().expect("a key").to_owned();
+            match record["value"].as_str() {
+                Some(value) => {
+                    table.insert(key, (record["offset"].as_i64().expect("an offset"), value.to_owned()))
+                }
+                None => table.remove(&key),
+            };
+        }
+        table
+    }
+
+    fn check_events(&mut self) {
+        for (partition, events) in (0..).zip(self.events.clone()) {
+            let (mut leader, first) =
+                (self.leader("events", partition), *events.keys().next().expect("a record"));
+            eventually("the log start is right", TIMEOUT, || {
+                list_offset(&mut leader, "events", partition, -2) == (0, first)
+            });
+            let read = read_from(&mut leader, "events", partition, first).expect("all records can be read");
+            let read =
+                read.into_iter().map(|record| (record.offset, String::from_utf8(record.value).unwrap()));
+            assert_eq!(read.collect::<BTreeMap<_, _>>(), events);
+        }
+    }
+
+    /// Waits until the store has everything, kills all nodes, and starts new ones on empty disks.
+    fn lose_all_disks(&mut self) {
+        let mut calm = 0;
+        eventually("everything is uploaded", TIMEOUT, || {
+            let lags = |id| {
+                ["upload_lag_bytes", "backup_lag_seconds"].map(|name| {
+                    http::metric(&self.cluster.admin_address(id), &format!("chronik_store_{name}"))
+                })
+            };
+            calm = if (1..=3).flat_map(lags).all(|lag| lag == 0.0) { calm + 1 } else { 0 };
+            // A change becomes visible as lag within a second.
+            std::thread::sleep(std::time::Duration::from_millis(250));
+            calm > 5
+        });
+        (1..=3).for_each(|id| self.cluster.kill(id));
+        (1..=3).for_each(|id| self.cluster.wipe(id));
+        self.cluster.start_all();
+    }
+
+    fn directory_of(&self, report: &Value, key: &str) -> PathBuf {
+        self.bucket.join(report[key].as_str().expect("a cluster id"))
+    }
+}
+
+fn contents(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+    files_below(directory)
+        .into_iter()
+        .map(|path| (path.clone(), std::fs::read(path).expect("a file")))
+        .collect()
+}
+
+#[test]
+fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("tiered-restore");
+    let bucket = directory.path().join("bucket");
+    let with_acls = options(bucket.to_str().unwrap())
+        .kafka("authorizer.class.name", chronik_core::config::broker::STANDARD_AUTHORIZER)
+        .kafka("super.users", "User:ANONYMOUS");
+    let cluster = Cluster::start_with("tiered-restore", with_acls);
+    let mut site = Site { cluster, bucket: bucket.clone(), events: Default::default() };
+    let restore = format!("cluster restore --from {}", bucket.display());
+    eventually("tiered storage is available", TIMEOUT, || {
+        chronik_tests::topics::create_replicated_code(&mut site.cluster.connect(1), "events", 3, 3, &TIERED)
+            == 0
+    });
+    create_replicated(&mut site.cluster.connect(2), "table", 1, &COMPACTED);
+    create_replicated(&mut site.cluster.connect(3), "local", 2, &[("retention.ms", "123456789")]);
+    create_replicated(&mut site.cluster.connect(3), "deleted", 1, &TIERED);
+    site.cluster.produce("local", 0, &["only on disk"]);
+    site.cluster.produce("deleted", 0, &["gone"]);
+    site.produce_events("first");
+    for number in 0..30 {
+        site.set_key(&format!("key-{}", number % 7), Some(&format!("value-{number}")));
+    }
+    site.set_key("key-3", None);
+    delete(&mut site.cluster.connect(1), "deleted");
+    delete_records(&mut site.leader("events", 0), "events", 7);
+    site.events[0].retain(|offset, _| *offset >= 7);
+    eventually("the deleted records are swept", TIMEOUT, || {
+        objects_below(&bucket).iter().filter(|(_, key)| key.from.0 == 0 && key.next.0 == 5).count() == 2
+    });
+    site.cluster.command("group reset readers --topic events --to 9");
+    site.cluster.command("group reset readers --topic local --to end");
+    std::fs::write(directory.path().join("password"), "a long password").unwrap();
+    site.cluster
+        .command(&format!("user add alice --password-file {}", directory.path().join("password").display()));
+    site.cluster.command("acl add --allow-principal User:alice --operation Read --topic events");
+    crate::quotas::limit(&mut site.cluster.connect(1), Some("slow"), "producer_byte_rate", 1_000.0);
+    let table = site.table();
+    assert!(refusal(&site.cluster.bootstrap(), &restore).contains("no metadata backup of another cluster"));
+
+    site.lose_all_disks();
+    create_replicated(&mut site.cluster.connect(1), "other", 1, &[]);
+    assert!(refusal(&site.cluster.bootstrap(), &restore).contains("not empty: it has the topic other"));
+    delete(&mut site.cluster.connect(1), "other");
+    let report = site.json(&format!("{restore} --take-over"));
+    let kinds: Vec<_> = report["topics"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|topic| format!("{} {}", topic["topic"], topic["kind"]))
+        .collect();
+    assert_eq!(kinds, [r#""events" "tiered""#, r#""local" "not uploaded""#, r#""table" "compacted""#]);
+    assert_eq!([&report["users"], &report["groups"], &report["offsets_lowered"]], [1, 1, 1]);
+    site.check_events();
+    assert_eq!(site.table(), table);
+    assert!(site.cluster.command("user list").contains("alice"));
+    assert!(site.cluster.command("acl list").contains("User:alice"));
+    assert_eq!(http::metric(&site.cluster.admin_address(1), "chronik_quotas"), 1.0);
+    assert!(site.cluster.command("topic describe local").contains("retention.ms=123456789"));
+    assert_eq!(site.cluster.command("group describe readers --json").matches("\"committed\": 9").count(), 3);
+    assert!(refusal(&site.cluster.bootstrap(), &restore).contains("already restored"));
+    site.cluster.command("group reset readers --topic events --to 11");
+    site.cluster.command(&format!("{restore} --take-over"));
+
+    // The restored cluster works like any other, also after a crash and with a replaced node.
+    site.produce_events("second");
+    site.set_key("key-1", None);
+    site.set_key("key-9", Some("new"));
+    (1..=3).for_each(|id| site.cluster.kill(id));
+    site.cluster.wipe(3);
+    site.cluster.start_all();
+    site.cluster.wait_healthy(FORM_TIMEOUT);
+    site.cluster.command("cluster move-leader events 1 3");
+    site.check_events();
+    let (first_directory, table) = (site.directory_of(&report, "from_cluster_id"), site.table());
+    let before = objects_below(&first_directory).len();
+    delete_records(&mut site.leader("events", 0), "events", 10);
+    site.events[0].retain(|offset, _| *offset >= 10);
+    eventually("retention deletes an object of the first cluster", TIMEOUT, || {
+        objects_below(&first_directory).len() < before
+    });
+    site.cluster.command("store check --read");
+
+    // A rehearsal changes nothing that the earlier clusters have stored.
+    site.lose_all_disks();
+    let second_directory = site.directory_of(&report, "cluster_id");
+    let stored = [&first_directory, &second_directory].map(|directory| contents(directory));
+    assert!(
+        refusal(&site.cluster.bootstrap(), &format!("cluster restore --from {}", first_directory.display()))
+            .contains("was taken over")
+    );
+    site.cluster.command(&restore);
+    site.check_events();
+    assert_eq!((site.table(), table.len()), (table, 6));
+    assert_eq!(site.cluster.command("group describe readers --json").matches("\"committed\": 11").count(), 3);
+    site.produce_events("third");
+    site.cluster.command("store check --read --delete-orphans");
+    alter(&mut site.cluster.connect(1), "events", &[("retention.ms", "1")]);
+    delete(&mut site.cluster.connect(1), "table");
+    let kept = objects_below(&first_directory).len() + objects_below(&second_directory).len();
+    eventually("the copy's own objects are deleted", TIMEOUT, || objects_below(&bucket).len() == kept);
+    assert!(stored == [&first_directory, &second_directory].map(|directory| contents(directory)));
+    site.cluster.check_logs();
+}
