@@ -145,6 +145,26 @@ impl Side {
     }
 }
 
+/// Returns the p99 of a producer of 5,000 records per second, while `read` is read at 100 MB/s.
+fn p99_beside_a_read(side: &mut Side, read: &str) -> f64 {
+    let (mut connection, time) = (side.connect(), Duration::from_secs(8));
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let (begun, mut offset, mut bytes) = (Instant::now(), 0, 0);
+            while begun.elapsed() < time {
+                let data = connection.fetch(read, 0, offset, 500).expect("a response").records.concat();
+                let last = chronik_wal::batch::batches(&data).map_while(Result::ok).last();
+                offset = last.map_or(offset, |(info, _)| info.next_offset().0);
+                bytes += data.len();
+                std::thread::sleep(
+                    Duration::from_secs_f64(bytes as f64 / 1e8).saturating_sub(begun.elapsed()),
+                );
+            }
+        });
+        at(&side.produce_paced("beside", 5_000, time).0, "/latency/p99_ms")
+    })
+}
+
 /// Compares both sides on a directory.
 pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Figure> {
     const STEADY: &str = "tiered, directory: producing at 50 MB/s, 4 partitions";
@@ -208,6 +228,13 @@ pub(super) fn on_s3(kind: Kind, plan: &Plan) -> Vec<Figure> {
     ));
     let direct = Some(Target::AtLeastAbsolute(400.0));
     figures.extend(side.read_cold("tiered, S3: cold read, 1 partition", "backlog", bytes, direct, 1.1));
+    ["beside", "local"].iter().for_each(|topic| side.create(topic, 1, &[]));
+    side.fill("local", bytes.min(1 << 30));
+    run("sync", &mut std::process::Command::new("sync"));
+    let [local, cold] = ["local", "backlog"].map(|topic| p99_beside_a_read(&mut side, topic));
+    let beside = "tiered, S3: producing 5,000 records per second beside a read of 100 MB/s";
+    let ratio = Figure::new(beside, "p99 beside a cold read / beside a local read", "", cold / local);
+    figures.push(ratio.aims(Target::AtMostAbsolute(2.0)));
     side.fill_remote("wide", 64, bytes);
     figures.extend(side.read_cold("tiered, S3: cold read, 64 partitions", "wide", bytes, direct, 1.1));
     drop(side);
@@ -243,7 +270,7 @@ fn stall(side: &mut Side, proxy: &StoreProxy) -> Vec<Figure> {
     eventually("the uploads catch up", TIMEOUT, || side.store_metric("upload_lag_bytes") == Some(0.0));
     let p99 = at(&during, "/latency/p99_ms") / at(&before, "/latency/p99_ms");
     vec![
-        Figure::new(STALL, "failed messages", "", at(&during, "/failed")).aims(Target::AtMostAbsolute(0.0)),
+        Figure::new(STALL, "failed messages", "", at(&during, "/failures")).aims(Target::AtMostAbsolute(0.0)),
         Figure::new(STALL, "p99 / p99 before", "", p99).aims(Target::AtMostAbsolute(1.2)),
         Figure::new(STALL, "time to catch up", "s", begun.elapsed().as_secs_f64())
             .aims(Target::AtMostAbsolute(60.0)),

@@ -106,10 +106,16 @@ impl RunPlan {
         Self { caching: Some(Caching::Lossy), power_cuts: true, operations: 400, ..plain }
     }
 
-    /// Returns a mixed plan with tiered storage. Most seeds use three nodes and a store with faults.
+    /// Returns a mixed plan with tiered storage. Most seeds use three nodes and a store with faults, and some
+    /// have an incident or lossy power cuts.
     #[must_use]
     pub fn with_tiering(seed: u64) -> Self {
-        let mixed = Self::mixed(seed, if seed % 5 < 2 { 1 } else { 3 });
+        let mixed = match seed % 16 {
+            12 => Self::with_incident(seed, Incident::FullDisks),
+            13 => Self::with_incident(seed, Incident::Restore),
+            14 => Self::with_outages(seed),
+            _ => Self::mixed(seed, if seed % 5 < 2 { 1 } else { 3 }),
+        };
         // Disable ACLs, which would only make the run longer.
         Self { tiers: true, store_faults: !seed.is_multiple_of(7), rights: false, ..mixed }
     }

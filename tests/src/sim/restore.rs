@@ -60,7 +60,7 @@ impl Store {
 
     /// Returns whether the newest backup of the metadata has a topic.
     pub(super) fn backup_has_topic(&self, id: [u8; 16]) -> Result<bool, String> {
-        let (_, newest) = self.below(layout::METADATA).last().ok_or("the store has no metadata backup")?;
+        let Some((_, newest)) = self.below(layout::METADATA).last() else { return Ok(false) };
         let backup = Backup::decode(newest).map_err(|error| error.to_string())?;
         let state = image::decode(&backup.parts[0]).map_err(|error| error.to_string())?;
         Ok(state.topic_by_id(&Uuid::from_bytes(id)).is_some())
