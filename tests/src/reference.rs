@@ -30,7 +30,9 @@ const DIRECTORY_IDS: [&str; 3] =
 const REPLICATED: [(&str, &str); 2] = [("default.replication.factor", "3"), ("min.insync.replicas", "2")];
 
 /// The configs of tiered storage, with short intervals and with the plug-in's recommended read-ahead.
-const TIERED: [(&str, &str); 14] = [
+const TIERED: [(&str, &str); 15] = [
+    // With the default of 100, fetches of 64 tiered partitions fail.
+    ("remote.log.reader.max.pending.tasks", "10000"),
     ("remote.log.storage.system.enable", "true"),
     ("remote.log.storage.manager.class.name", "io.aiven.kafka.tieredstorage.RemoteStorageManager"),
     ("remote.log.metadata.manager.listener.name", "PLAINTEXT"),

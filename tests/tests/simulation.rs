@@ -468,43 +468,48 @@ fn planted_bugs_of_tiered_storage_are_found() {
     let bugs = [
         (Bug::ProposedBeforePut, 1, 1),
         (Bug::LocalStartAhead, 1, 1),
-        (Bug::AnyObjectCounts, 1, 5),
+        (Bug::AnyObjectCounts, 1, 7),
         (Bug::ExpiredByFirstOffset, 1, 2),
-        (Bug::ClearTakesWholeTerm, 1, 6),
+        (Bug::ClearTakesWholeTerm, 1, 7),
         (Bug::NoStartMarker, 1, 1),
-        (Bug::ListNotInState, 1, 1),
-        (Bug::LocalStartIsLogStart, 1, 1),
+        (Bug::ListNotInState, 1, 2),
+        (Bug::LocalStartIsLogStart, 1, 2),
         (Bug::ListEntryAppliedTwice, 3, 5),
         (Bug::UploadsUnstable, 1, 13),
         (Bug::AbortsByMarkerOnly, 1, 13),
-        (Bug::TimeSearchLocalOnly, 1, 1),
+        (Bug::TimeSearchLocalOnly, 1, 4),
         (Bug::MissingIsOutOfRange, 1, 4),
-        (Bug::RemoteCacheUnbounded, 1, 2),
+        (Bug::RemoteCacheUnbounded, 1, 13),
         (Bug::BlockUnchecked, 1, 20),
         (Bug::DroppedUnseen, 1, 13),
-        (Bug::DeletesProposed, 3, 3),
-        (Bug::UploadsToAnyStore, 1, 1),
-        (Bug::TombstoneDropped, 1, 1),
-        (Bug::RestoreTrustsNewest, 1, 1),
-        (Bug::OrphanAboveList, 1, 1),
-        (Bug::UnreadableIsOrphan, 1, 1),
-        (Bug::TombstoneNotBackedUp, 1, 1),
-        (Bug::BackupSweptEarly, 1, 1),
+        (Bug::DeletesProposed, 3, 4),
+        (Bug::UploadsToAnyStore, 1, 6),
+        (Bug::TombstoneDropped, 1, 4),
+        (Bug::RestoreTrustsNewest, 1, 5),
+        (Bug::OrphanAboveList, 1, 8),
+        (Bug::UnreadableIsOrphan, 1, 2),
+        (Bug::BackupSweptEarly, 1, 7),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
             let plan = if nodes == 1 { RunPlan::random(seed) } else { RunPlan::fixed_cluster(seed, nodes) };
             let transacts = matches!(bug, Bug::UploadsUnstable | Bug::AbortsByMarkerOnly);
             let plan = RunPlan { tiers: true, store_faults: true, transacts, operations: 400, ..plan };
-            // These two bugs need rare sequences under one leader, such as disabling and enabling tiered
-            // storage.
+            // Some bugs need rare sequences under one leader, such as disabling and enabling tiered storage.
+            let long = RunPlan {
+                operations: 1_200,
+                crashes: 0,
+                disk_faults: false,
+                recreates: false,
+                ..plan.clone()
+            };
             match bug {
-                Bug::ClearTakesWholeTerm | Bug::AnyObjectCounts => {
-                    RunPlan { operations: 1_200, crashes: 0, disk_faults: false, recreates: false, ..plan }
-                }
-                Bug::TombstoneNotBackedUp | Bug::BackupSweptEarly => {
-                    RunPlan { compacts: true, operations: 1_200, ..plan }
-                }
+                Bug::ClearTakesWholeTerm
+                | Bug::AnyObjectCounts
+                | Bug::BlockUnchecked
+                | Bug::DroppedUnseen => long,
+                Bug::TombstoneDropped => RunPlan { recreates: true, ..long },
+                Bug::BackupSweptEarly => RunPlan { compacts: true, ..long },
                 _ => plan,
             }
         });

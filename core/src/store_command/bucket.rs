@@ -69,7 +69,7 @@ impl Bucket {
         match bucket.size(&format!("{}/{}", bucket.cluster.cluster_id, layout::IDENTITY))? {
             Some(_) => Ok(bucket),
             None => Err(bucket.failure(&format!(
-                "it has no identity object of cluster {}; this command must reach the same bucket or directory as the nodes",
+                "it has no identity object of cluster {}; this command needs valid keys, and the same bucket or directory as the nodes",
                 bucket.cluster.cluster_id
             ))),
         }

@@ -295,8 +295,10 @@ fn first_record(flags: &[String], proxy: &StoreProxy) -> Vec<Figure> {
     side.create("deep", 1, &TIERED);
     let (mut connection, mut end) = (side.connect(), 0);
     eventually("there are enough objects", TIMEOUT, || {
-        end =
-            connection.produce("deep", 0, records::batch(&[[7; 1_000]; 10])).expect("a response").base_offset;
+        end = connection
+            .produce("deep", 0, records::batch(&vec![[7; 1_000]; 100]))
+            .expect("a response")
+            .base_offset;
         side.store_metric("requests_total{operation=\"put\"") > Some(1_100.0)
     });
     side.wait_until_remote("deep", 1);

@@ -100,8 +100,9 @@ impl World {
             self.store.outage = (until_us, self.rng.random_bool(0.5).then_some(node));
         }
         let (until_us, only) = self.store.outage;
-        let is_down =
-            self.has_store_faults() && self.now_us() < until_us && only.is_none_or(|only| only == node);
+        // Uploads keep failing after the clients have stopped, so that compaction gets ahead of the backups.
+        let may_fail = self.has_store_faults() || matches!(request, StoreRequest::Put(..));
+        let is_down = may_fail && self.now_us() < until_us && only.is_none_or(|only| only == node);
         if self.rng.random_bool(0.1) {
             self.inspect_store()?;
         }

@@ -12,6 +12,7 @@ use chronik_wal::tiered::{Directory, Footer, Garbage, ObjectKey, ObjectList, Row
 use chronik_wal::types::{KafkaOffset, RaftIndex};
 use rand::Rng;
 use rand::rngs::SmallRng;
+use uuid::Uuid;
 
 use super::store::Store;
 use super::world::{Phase, World};
@@ -180,6 +181,12 @@ impl World {
             return Err(format!("{path} is deleted although it is listed; {:?}", history.garbage));
         }
         let was_listed = history.lists.values().any(|list| list.last() == key.id);
+        let is_backup = self.is_compacted((Uuid::from_bytes(directory.topic_id), directory.partition));
+        let mut others = self.store.below(folder).filter_map(|(name, _)| ObjectKey::parse(name));
+        let is_needed = was_listed && is_backup && key.next > history.garbage.log_start;
+        if is_needed && !others.any(|other| other.id > key.id && other.next >= key.next) {
+            return Err(format!("{path} is deleted, but no newer backup has its offsets"));
+        }
         let markers = directory.start_marker(key.next)..=directory.start_marker(KafkaOffset(i64::MAX));
         if was_listed
             && key.id > history.garbage.cleared

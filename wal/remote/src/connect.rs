@@ -51,10 +51,11 @@ impl Keys {
     }
 
     /// Parses lines of `NAME=value`, as in an environment file or a profile of AWS's credentials file. The
-    /// first value of a name counts.
+    /// first value of a name counts, without a comment that follows it.
     fn parse(text: &str) -> Self {
         let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
         let clean = |(name, value): (&str, &str)| {
+            let value = [" #", " ;"].iter().fold(value, |rest, mark| rest.split(mark).next().unwrap_or(rest));
             (name.trim().to_ascii_uppercase(), value.trim().trim_matches(['"', '\'']).to_owned())
         };
         Self(pairs.rev().map(clean).collect())
@@ -189,6 +190,7 @@ mod tests {
     fn key_files_may_be_environment_files_or_aws_profiles() {
         for text in [
             "AWS_ACCESS_KEY_ID=id\r\nAWS_SECRET_ACCESS_KEY=a=b\r\n",
+            "AWS_ACCESS_KEY_ID=id  # old\nAWS_SECRET_ACCESS_KEY='a=b' ; new",
             "# AWS_ACCESS_KEY_ID=old\nexport AWS_ACCESS_KEY_ID=\"id\"\nexport AWS_SECRET_ACCESS_KEY='a=b'",
             "[default]\naws_access_key_id = id\naws_secret_access_key = a=b\n[other]\naws_access_key_id = x",
         ] {

@@ -234,6 +234,38 @@ fn value_after_a_lost_tombstone(bug: Option<Bug>) -> Vec<i64> {
     held
 }
 
+/// Deletes a key whose value is backed up while the object store is stalled. Returns the key's offsets on
+/// disk at the end of the stall, and some time after it.
+#[cfg(debug_assertions)]
+fn tombstone_around_a_stall(bug: Option<Bug>) -> [Vec<i64>; 2] {
+    plant(bug);
+    let mut setup = Setup::default();
+    setup.limits.tiering = Some(crate::TieringLimits { upload_interval_ms: 2_000, ..Default::default() });
+    let mut rig = Rig::with(setup);
+    let group = rig.topic(TOPIC, 1, &COMPACTED);
+    rig.produce(group, keyed(&[("gone", Some("1"))], rig.now.wall_ms));
+    rig.advance(ROUND_MS);
+    rig.store.is_stalled = true;
+    rig.produce(group, keyed(&[("gone", None)], rig.now.wall_ms));
+    let held = [true, false].map(|is_stalled| {
+        rig.store.is_stalled = is_stalled;
+        for _ in 0..4 {
+            rig.advance(ROUND_MS + 60_000);
+            rig.produce(group, keyed(&[("other", Some("1"))], rig.now.wall_ms));
+        }
+        offsets_of(&read(|offset| rig.fetch(group, offset)), "gone")
+    });
+    plant(None);
+    held
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_tombstone_is_kept_until_the_backup_has_it() {
+    assert_eq!(tombstone_around_a_stall(None), [vec![1], vec![]]);
+    assert_eq!(tombstone_around_a_stall(Some(Bug::TombstoneNotBackedUp)), [NONE, NONE]);
+}
+
 #[test]
 #[cfg(debug_assertions)]
 fn removing_a_tombstone_too_early_is_detected() {

@@ -27,7 +27,7 @@ const RECORD_BYTES: usize = 30_000;
 pub(crate) struct MemoryStore {
     objects: BTreeMap<String, Bytes>,
     /// While set, requests stay in `waiting`.
-    is_stalled: bool,
+    pub(super) is_stalled: bool,
     pub(super) waiting: VecDeque<(JobId, StoreRequest)>,
     request_count: usize,
     loaded_bytes: usize,
