@@ -318,7 +318,7 @@ fn start_on_a_foreign_data_directory_fails_with_one_line() {
     assert!(error.contains("meta.properties is corrupt: the checksum does not match"), "{error}");
     std::fs::write(&properties, good.replace("version=1", "version=99")).unwrap();
     let error = start_fails(&dir, &[]);
-    assert!(error.contains("has version 99, but this program supports only versions up to 2"), "{error}");
+    assert!(error.contains("has version 99, but this program supports only versions up to 3"), "{error}");
     std::fs::write(&properties, good).unwrap();
     Server::start(&dir).stop();
 }

@@ -134,7 +134,7 @@ fn outages_lose_batches_that_were_acknowledged_early() {
 }
 
 /// Seeds known to have covered all feature-fault pairs. They are tried first to keep the suite fast.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1251, 1300, 1307, 1358, 58, 1336];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1251, 1300, 1307, 1358, 58, 1336, 2, 4, 8, 10, 14, 27, 32, 99];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "prints the seeds for SEEDS_WITH_ALL_PAIRS")]

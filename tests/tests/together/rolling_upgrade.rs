@@ -95,7 +95,7 @@ fn on_demand_upgrade_loses_nothing_and_new_features_wait_for_the_last_node() {
     let leader = cluster.leader("load", 0);
     assert_eq!(ShareTestMember::new(&cluster.address(leader), "load", "one").take(5), [(0, 4, 1)]);
     eventually("tiered storage can be enabled", FORM_TIMEOUT, || {
-        alter_code(&mut cluster.connect(1), "load", &TIERED) == 0
+        alter_code(&mut cluster.connect(1), "load", &[TIERED[0], TIERED[1], ("segment.ms", "1000")]) == 0
     });
     eventually("records of the older version are only in the store", FORM_TIMEOUT, || {
         list_offset(&mut cluster.connect(leader), "load", 0, -4).1 > 0
