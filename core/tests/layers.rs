@@ -8,7 +8,7 @@ const LAYERS: &[&[&str]] = &[
     &["bin"],
     &["cli"],
     &["cluster_command"],
-    &["node"],
+    &["node", "store_command"],
     &["handlers", "admin"],
     &["security"],
     &["runtime"],

@@ -131,7 +131,9 @@ fn paused_listener_and_throttled_client_do_not_block_others() {
     let held = TcpStream::connect(addresses[1]).unwrap();
     let _let_in = TcpStream::connect(addresses[1]).unwrap();
     assert_eq!(&*take(&shards[0]).listener, "INTERNAL");
-    assert!(is_closed(held) && began.elapsed() >= Duration::from_millis(50));
+    assert!(is_closed(held));
+    // The acceptor's clock is rounded down to milliseconds.
+    assert!(began.elapsed() >= Duration::from_millis(49));
     assert!(shards[0].try_recv().is_none());
     assert_eq!(acceptor.stats().refused.load(Ordering::Relaxed), 1);
 }

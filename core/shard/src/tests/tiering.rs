@@ -261,3 +261,17 @@ fn a_share_group_starts_at_a_tiered_record() {
         assert!(delivered.len() == 1 && first_offsets.contains(&delivered[0]), "{group}: {delivered:?}");
     }
 }
+
+/// An operator may wait for a lag of zero before giving up the disks.
+#[test]
+fn upload_lag_is_above_zero_from_the_acknowledgement_until_the_upload() {
+    let (mut rig, group) = tiered();
+    let lag = |rig: &Rig| rig.shard.tiering.figures(&rig.shard.context).expect("a store").lag_bytes;
+    assert_eq!(lag(&rig), 0);
+    rig.produce(group, records_of(&[b"small"], WALL_MS));
+    for _ in 0..100 {
+        assert_eq!(lag(&rig) > 0, offsets(&mut rig, group)[3] == RECORDS);
+        rig.advance(100);
+    }
+    assert_eq!(lag(&rig), 0);
+}

@@ -110,6 +110,12 @@ fn uploadable_below(partition: &Partition) -> KafkaOffset {
     if is_planted(Bug::UploadsUnstable) { written } else { written.min(partition.last_stable_offset()) }
 }
 
+/// Returns whether a partition's new records go to the store.
+fn is_uploaded(context: &ShardContext, partition: &Partition) -> bool {
+    let tiering = &partition.config.tiering;
+    (tiering.is_enabled && !tiering.is_copy_disabled) || context.backs_up(partition)
+}
+
 /// Deletes an object that no entry names or will name.
 pub(super) fn discard(context: &mut ShardContext, group: RaftGroupId, path: String) {
     context.ask_store(StoreOwner::Task(group, Task::Discard), StoreRequest::Delete(path));
@@ -146,10 +152,16 @@ impl Uploads {
     }
 
     /// Returns the bytes that are not in a listed object, and the time since which they have been waiting.
-    pub(super) fn lag(&self, partition: &Partition) -> Option<(u64, u64)> {
-        let since_ms = self.queue.front().map(|upload| upload.since_ms).or(self.waiting_since_ms)?;
+    /// They include committed records that are not in the partition's files yet.
+    pub(super) fn lag(&self, context: &ShardContext, partition: &Partition) -> Option<(u64, u64)> {
+        let from = self.next_offset(partition);
+        let has_more = is_uploaded(context, partition) && from < partition.last_stable_offset();
+        let queued_since_ms = self.queue.front().map(|upload| upload.since_ms);
+        let since_ms =
+            queued_since_ms.or(self.waiting_since_ms).or(has_more.then_some(context.now.mono_ms))?;
         let queued: u64 = self.queue.iter().map(|upload| u64::from(upload.row.body_bytes)).sum();
-        Some((queued + self.backlog_bytes(partition, self.next_offset(partition)), since_ms))
+        let unwritten = if has_more { partition.unwritten_bytes } else { 0 };
+        Some((queued + self.backlog_bytes(partition, from) + unwritten, since_ms))
     }
 
     /// Returns the bytes of the objects that wait for their PUT to be repeated.
@@ -162,11 +174,8 @@ impl Uploads {
     pub(super) fn due_since_ms(&mut self, context: &ShardContext, group: RaftGroupId) -> Option<u64> {
         let (limits, partition, now_ms) =
             (context.limits.tiering?, context.partitions.get(&group)?, context.now.mono_ms);
-        let (from, below, config) =
-            (self.next_offset(partition), uploadable_below(partition), &partition.config);
-        let uploads =
-            (config.tiering.is_enabled && !config.tiering.is_copy_disabled) || context.backs_up(partition);
-        if !uploads || from >= below {
+        let (from, below) = (self.next_offset(partition), uploadable_below(partition));
+        if !is_uploaded(context, partition) || from >= below {
             self.waiting_since_ms = None;
             return None;
         }
