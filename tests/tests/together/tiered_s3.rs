@@ -266,8 +266,14 @@ fn disks_that_fill_during_an_outage_recover_by_themselves() {
     for _ in 0..60 {
         eventually("a record is accepted", TIMEOUT, || produce(&mut cluster) == ErrorCode::None);
     }
-    let leader = cluster.leader("t", 0);
-    let read = read_all(&mut cluster.connect(leader), "t", 0).expect("the records");
+    // Three slow disks on a busy machine may cause an election during the read.
+    let mut attempts = (0..3).map(|_| {
+        let leader = cluster.leader("t", 0);
+        read_all(&mut cluster.connect(leader), "t", 0)
+    });
+    let is_final =
+        |read: &anyhow::Result<_>| !read.as_ref().is_err_and(|error| error.to_string().contains("NotLeader"));
+    let read = attempts.find(is_final).expect("a stable leader").expect("the records");
     assert!(
         offsets.len() > 150 && offsets.iter().all(|offset| read[*offset as usize].value.len() == 900_000)
     );
