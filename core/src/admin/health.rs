@@ -121,7 +121,9 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     reasons.extend(leaderless(&snapshot, answers));
     verdict.warnings.extend(warnings(&snapshot, answers));
     verdict.warnings.extend(match store_url {
-        Some(url) => tiering::warnings(url, &tiering::figures(answers), !state.protection.is_on()),
+        Some(url) => {
+            crate::shard::TieringFigures::warnings(url, &tiering::figures(answers), !state.protection.is_on())
+        }
         None => Vec::from_iter(
             snapshot.topic_in_store().map(|_| "a topic is tiered, but this node has no store.url".to_owned()),
         ),

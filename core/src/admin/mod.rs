@@ -40,7 +40,7 @@ mod request;
 mod security_metrics;
 mod shares;
 mod status;
-pub(crate) mod tiering;
+mod tiering;
 mod transactions;
 
 use std::io;

@@ -14,6 +14,9 @@ const FAILURE_SHOWN_MS: u64 = 15_000;
 /// Time after which a request without a response is reported.
 const SLOW_REQUEST_MS: u64 = 10_000;
 
+/// Time beyond the upload interval after which an upload or a backup counts as late.
+const LATE_AFTER_MS: u64 = 60_000;
+
 /// The figures of a shard with an object store.
 #[derive(Clone, Debug, Default)]
 pub struct TieringFigures {
@@ -35,6 +38,48 @@ pub struct TieringFigures {
     pub restoring: usize,
     /// What is wrong with the store, if anything.
     pub problem: Option<String>,
+}
+
+impl TieringFigures {
+    /// Returns what is wrong with the store at `url`, and what is behind. Unless `shows_details` is set, the
+    /// warnings have no names and no text from the store.
+    pub fn warnings(url: &str, shards: &[&TieringFigures], shows_details: bool) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let problem = shards.iter().find_map(|shard| shard.problem.as_deref());
+        warnings.extend(problem.map(|problem| match shows_details {
+            true => format!("object store {url}: {problem}"),
+            false => "the object store is failing; `cluster health` says why".to_owned(),
+        }));
+        let late_ms = if problem.is_some() {
+            1_000
+        } else {
+            shards.first().map_or(0, |of| of.upload_interval_ms) + LATE_AFTER_MS
+        };
+        let longest =
+            shards.iter().filter_map(|shard| shard.longest_lag.as_ref()).max_by_key(|(lag_ms, _)| *lag_ms);
+        if let Some((lag_ms, name)) = longest.filter(|(lag_ms, _)| *lag_ms >= late_ms) {
+            let bytes: u64 = shards.iter().map(|shard| shard.lag_bytes).sum();
+            let place =
+                if shows_details { format!(", in {}-{},", name.topic, name.index) } else { String::new() };
+            warnings.push(format!(
+                "{bytes} bytes are not uploaded to the object store yet; the oldest{place} have waited {} s",
+                lag_ms / 1_000
+            ));
+        }
+        let backup_ms = shards.iter().map(|shard| shard.backup_lag_ms).max().unwrap_or(0);
+        if backup_ms >= 2 * LATE_AFTER_MS {
+            warnings.push(format!(
+                "the backup of metadata or committed offsets is {} s behind",
+                backup_ms / 1_000
+            ));
+        }
+        let restoring: usize = shards.iter().map(|shard| shard.restoring).sum();
+        warnings.extend(
+            (restoring > 0)
+                .then(|| format!("{restoring} partitions are still being restored from the object store")),
+        );
+        warnings
+    }
 }
 
 /// The objects of a partition that this shard leads.

@@ -14,8 +14,8 @@ use crate::config::topic::is_compacting;
 use crate::handlers::context::HandlerContext;
 use crate::metadata::command::TIERING_IDENTIFIED;
 use crate::metadata::snapshot::Snapshot;
-use crate::shard::PartitionObjects;
 use crate::shard::message::{Reply, Request};
+use crate::shard::{PartitionObjects, TieringFigures};
 
 /// Adds the fields to a log directory, its topics and its partitions, if the node has a store.
 pub(super) async fn add(
@@ -35,11 +35,7 @@ pub(super) async fn add(
     }
     let url = settings.url.to_string();
     let store = NodeStore {
-        warnings: crate::admin::tiering::warnings(
-            &url,
-            &figures.iter().map(Box::as_ref).collect::<Vec<_>>(),
-            true,
-        ),
+        warnings: TieringFigures::warnings(&url, &figures.iter().map(Box::as_ref).collect::<Vec<_>>(), true),
         url,
         endpoint: settings.endpoint.clone(),
         region: settings.region.clone(),
