@@ -6,7 +6,9 @@ use std::ffi::OsString;
 use clap::{Parser, Subcommand};
 
 use crate::config::cli::{ClusterArgs, LogCommand, StartArgs, StoreArgs};
+use crate::config_command::ConfigCommand;
 use crate::console::args::{ConsumeArgs, GroupArgs, ProduceArgs, TopicArgs};
+use crate::mirror_command::args::MirrorArgs;
 use crate::security_command::args::{AclArgs, SecurityCommand, UserArgs};
 
 /// A Kafka-compatible broker.
@@ -57,6 +59,8 @@ pub enum Command {
     Cluster(ClusterArgs),
     /// Check the object store of tiered storage.
     Store(StoreArgs),
+    /// Copy topics from another cluster with the same offsets, and switch over.
+    Mirror(MirrorArgs),
     /// Generate the files needed to start a secured cluster.
     #[command(subcommand)]
     Security(SecurityCommand),
@@ -64,6 +68,9 @@ pub enum Command {
     User(UserArgs),
     /// Manage access control lists (ACLs).
     Acl(AclArgs),
+    /// Convert the configuration of an Apache Kafka broker.
+    #[command(subcommand)]
+    Config(ConfigCommand),
     /// Inspect or repair the WAL and partition logs of a stopped node.
     #[command(subcommand)]
     Log(LogCommand),

@@ -35,11 +35,13 @@
 //! # Modules, from top to bottom
 //! A module imports only from lower layers (`core/tests/layers.rs`).
 //! 1. [`cli`]: the command line. [`cluster_command`]: the `cluster` commands, including offline recovery.
-//!    [`store_command`]: the commands that read the object store.
+//!    [`store_command`]: the commands that read the object store. [`mirror_command`]: the `mirror` commands.
+//!    [`config_command`]: `config import`.
 //! 2. [`node`]: startup, recovery, shutdown.
 //! 3. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
 //!    `dispatch.rs`. `admin`: the HTTP endpoint. [`security`]: authentication and authorization.
-//! 4. `runtime`: the I/O around a running shard.
+//! 4. `mirror`: the threads that copy topics from other clusters.
+//! 5. `runtime`: the I/O around a running shard.
 //!
 //! # Re-exported crates
 //! - [`shard`]: the pure state machine of a shard, and its metrics.
@@ -60,7 +62,10 @@
 pub(crate) mod admin;
 pub mod cli;
 pub mod cluster_command;
+pub mod config_command;
 pub(crate) mod handlers;
+pub(crate) mod mirror;
+pub mod mirror_command;
 pub mod node;
 pub(crate) mod runtime;
 pub mod security;

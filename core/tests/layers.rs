@@ -8,9 +8,9 @@ const LAYERS: &[&[&str]] = &[
     &["bin"],
     &["cli"],
     &["cluster_command"],
-    &["node", "store_command"],
+    &["node", "store_command", "mirror_command", "config_command"],
     &["handlers", "admin"],
-    &["security"],
+    &["security", "mirror"],
     &["runtime"],
     // Re-exported crates, which cannot import this one.
     &["console", "security_command", "shard", "metadata", "config", "coordinator", "metrics"],

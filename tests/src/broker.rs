@@ -31,6 +31,8 @@ pub struct Options {
     pub runtime: Option<Runtime>,
     /// Broker configs, under their Kafka names.
     pub kafka: Vec<(String, String)>,
+    /// Further tables of the node file.
+    pub tables: String,
     /// Additional command line arguments.
     pub arguments: Vec<String>,
     /// The data directory. By default the broker gets a new one.
@@ -50,6 +52,7 @@ impl Default for Options {
             shards: 2,
             runtime: None,
             kafka: vec![quick],
+            tables: String::new(),
             arguments: Vec::new(),
             data_dir: None,
             open_files: None,
@@ -198,7 +201,7 @@ impl Broker {
     }
 
     fn config_text(&self) -> String {
-        let mut text = String::from("[kafka]\n");
+        let mut text = format!("{}[kafka]\n", self.options.tables);
         for (name, value) in &self.options.kafka {
             writeln!(text, "\"{name}\" = \"{value}\"").expect("writing to a string succeeds");
         }

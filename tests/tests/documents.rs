@@ -20,7 +20,7 @@ use chronik_tests::documents::{Page, files_below, pages, tables, words};
 use chronik_tests::paths;
 
 /// Number of rules in `core/docs/safety.md`.
-const RULES: usize = 35;
+const RULES: usize = 36;
 
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
@@ -187,14 +187,16 @@ fn generated_tables_match_the_code() {
 }
 
 /// Third-party programs. The manual may show their commands, but this test does not check their arguments.
-const OF_OTHERS: [&str; 15] = [
+const OF_OTHERS: [&str; 17] = [
     "apt",
     "chromium",
     "curl",
     "docker",
     "export",
     "kcat",
+    "keytool",
     "mv",
+    "openssl",
     "pidof",
     "seq",
     "sudo",

@@ -83,6 +83,10 @@ pub enum IdentityError {
         /// Description of the corruption.
         why: String,
     },
+    /// The directory holds the data of an Apache Kafka broker.
+    #[error("{} is a log directory of Apache Kafka, which chronik cannot use; leave it as it is, give this node a new \
+         directory, and copy the topics with `chronik-server mirror` (see \"Moving from Kafka\" in the manual)", .0.display())]
+    OfKafka(PathBuf),
     /// The file was written by a newer release.
     #[error("{} has version {version}, but this program supports only versions up to {DIRECTORY_VERSION}; use a \
          newer release", path.display())]
@@ -119,6 +123,27 @@ pub enum IdentityError {
 #[must_use]
 pub fn identity_path(data_directory: &Path) -> PathBuf {
     data_directory.join("meta.properties")
+}
+
+/// Fails if a directory belongs to Apache Kafka. Call this before anything is written there, even a lock file.
+///
+/// # Errors
+/// [`IdentityError::OfKafka`]. A directory that cannot be read is left to the caller's own checks.
+pub fn refuse_kafka_directory(disk: &dyn Disk, directory: &Path) -> Result<(), IdentityError> {
+    let contents = read_file(disk, &identity_path(directory), FILE_MAX).unwrap_or_default();
+    let text = String::from_utf8_lossy(&contents);
+    let value =
+        |name: &str| text.split_inclusive('\n').find_map(|line| line.strip_prefix(name)?.strip_suffix('\n'));
+    // Kafka's file begins with a comment, and has its directory id in base64. A truncated file of chronik has
+    // neither.
+    let is_kafkas = text.starts_with('#')
+        || value("broker.id=").is_some()
+        || value("directory.id=").is_some_and(|id| id.len() == 22);
+    let has_checkpoint = || disk.exists(&directory.join("replication-offset-checkpoint")).unwrap_or(false);
+    match value("shards=").is_none() && (is_kafkas || has_checkpoint()) {
+        true => Err(IdentityError::OfKafka(directory.to_owned())),
+        false => Ok(()),
+    }
 }
 
 /// Returns a new random directory id (a version 4 UUID).

@@ -21,7 +21,7 @@ pub use chronik_text::suggest;
 pub mod group;
 pub mod layers;
 pub mod server;
-mod size;
+pub mod size;
 pub mod tables;
 pub mod throttled;
 pub mod tiering;

@@ -163,6 +163,8 @@ pub enum RequestKind {
     Heartbeat(HeartbeatRequest),
     LeaveGroup(LeaveGroupRequest),
     OffsetCommit(OffsetCommitRequest),
+    /// Offsets from the source of mirror topics. Fails with UNKNOWN_MEMBER_ID if the group has run here.
+    MirroredCommit(OffsetCommitRequest),
     TxnOffsetCommit(TxnOffsetCommitRequest),
     OffsetFetch(OffsetFetchRequest),
     OffsetDelete(OffsetDeleteRequest),
@@ -229,7 +231,9 @@ impl GroupRequest {
             RequestKind::LeaveGroup(_) => {
                 GroupResponse::LeaveGroup(LeaveGroupResponse::default().with_error_code(code))
             }
-            RequestKind::OffsetCommit(request) => GroupResponse::OffsetCommit(commit_error(request, error)),
+            RequestKind::OffsetCommit(request) | RequestKind::MirroredCommit(request) => {
+                GroupResponse::OffsetCommit(commit_error(request, error))
+            }
             RequestKind::TxnOffsetCommit(request) => {
                 in_transaction(commit_error(&plain_commit(request), error))
             }
@@ -281,7 +285,7 @@ impl GroupRequest {
                     && request.protocols.len() <= PROTOCOLS_MAX
                     && request.protocols.iter().all(|protocol| fits(&protocol.name))
             }
-            RequestKind::OffsetCommit(request) => {
+            RequestKind::OffsetCommit(request) | RequestKind::MirroredCommit(request) => {
                 fits(&request.group_id)
                     && request.topics.iter().all(|topic| {
                         fits(&topic.name)

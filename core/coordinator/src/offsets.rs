@@ -41,6 +41,8 @@ use super::transaction::ProducerEpoch;
 const VERSION_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
 /// The OffsetCommit retention time that selects the broker's configured retention.
 const DEFAULT_RETENTION_TIME: i64 = -1;
+/// The stored leader epoch of an offset that a mirror has copied. Clients get −1, and cannot store this value.
+const MIRRORED_EPOCH: i32 = -2;
 
 impl GroupCoordinator {
     pub(super) fn commit_offsets(&mut self, waiter: Waiter, request: &OffsetCommitRequest) {
@@ -78,6 +80,53 @@ impl GroupCoordinator {
         self.create_group_if_missing(name);
         let response = Box::new(GroupResponse::OffsetCommit(response));
         self.append(changes, Completion::Reply { waiter, response });
+    }
+
+    /// Commits offsets from the source of mirror topics, unless the group has run here (core/docs/safety.md,
+    /// rule 36).
+    pub(super) fn commit_mirrored(&mut self, waiter: Waiter, request: &OffsetCommitRequest) {
+        let name: Name = request.group_id.as_str().into();
+        let checked = match self.has_run_here(&name) {
+            true => Err(ResponseError::UnknownMemberId),
+            false => self.check_commit(waiter, request),
+        };
+        if let Err(error) = checked {
+            return self.reply(waiter, GroupResponse::OffsetCommit(commit_error(request, error)));
+        }
+        let topics: Vec<Named> = request.topics.iter().map(|topic| self.topic_of_name(&topic.name)).collect();
+        let (response, mut changes) = self.committed(&name, request, &topics);
+        if changes.is_empty() {
+            return self.reply(waiter, GroupResponse::OffsetCommit(response));
+        }
+        for change in &mut changes {
+            if let Change::Offset { value: Some(value), .. } = change {
+                value.leader_epoch = MIRRORED_EPOCH;
+            }
+        }
+        self.create_group_if_missing(name);
+        let response = Box::new(GroupResponse::OffsetCommit(response));
+        self.append(changes, Completion::Reply { waiter, response });
+    }
+
+    /// Returns whether a group has had a member, or has an offset that a client has committed.
+    fn has_run_here(&self, name: &Name) -> bool {
+        let is_own = |slot: &Slot<OffsetAndMetadata>| {
+            slot.committed()
+                .into_iter()
+                .chain(slot.newest())
+                .any(|value| value.leader_epoch != MIRRORED_EPOCH)
+        };
+        let mut slots = self
+            .store
+            .offsets_of(name)
+            .into_iter()
+            .flat_map(|topics| topics.values().flat_map(|one| one.values()));
+        self.modern.has(name)
+            || self.groups.get(name).is_some_and(|group| {
+                group.generation > 0 || group.protocol_type.as_ref().is_some_and(|kind| !kind.is_empty())
+            })
+            || self.store.open.of_group(name).next().is_some()
+            || slots.any(is_own)
     }
 
     /// Creates a simple group (no members, no protocol) for offsets committed to a group that does not exist.
@@ -448,7 +497,7 @@ fn fetched_partition(index: i32, value: Option<&OffsetAndMetadata>) -> OffsetFet
     match value {
         Some(value) => answer
             .with_committed_offset(value.offset)
-            .with_committed_leader_epoch(value.leader_epoch)
+            .with_committed_leader_epoch(value.leader_epoch.max(-1))
             .with_metadata(Some(wire(&value.metadata))),
         None => answer
             .with_committed_offset(-1)

@@ -240,6 +240,7 @@ impl GroupCoordinator {
             RequestKind::Heartbeat(request) => self.heartbeat(waiter, &request),
             RequestKind::LeaveGroup(request) => self.leave_group(waiter, &request),
             RequestKind::OffsetCommit(request) => self.commit_offsets(waiter, &request),
+            RequestKind::MirroredCommit(request) => self.commit_mirrored(waiter, &request),
             RequestKind::TxnOffsetCommit(request) => self.commit_in_transaction(waiter, &request),
             RequestKind::OffsetFetch(request) => self.fetch_offsets(waiter, request),
             RequestKind::OffsetDelete(request) => self.delete_offsets(waiter, &request),
@@ -363,6 +364,7 @@ impl GroupCoordinator {
             request.kind,
             RequestKind::JoinGroup(_)
                 | RequestKind::OffsetCommit(_)
+                | RequestKind::MirroredCommit(_)
                 | RequestKind::TxnOffsetCommit(_)
                 | RequestKind::OffsetDelete(_)
                 | RequestKind::DeleteGroups(_)

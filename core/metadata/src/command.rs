@@ -25,11 +25,12 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use uuid::Uuid;
 
+use super::mirror::MirrorChange;
 use super::security::UserKey;
 use super::store::StoreChange;
 
 /// The newest version of a record that this build reads.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 
 /// A record of the metadata log that cannot be applied.
 #[derive(Debug, Error)]
@@ -293,6 +294,11 @@ pub enum Command {
         /// The change.
         change: StoreChange,
     },
+    /// Changes a source or a mirror topic. Since version 6.
+    ChangeMirrors {
+        /// The change.
+        change: MirrorChange,
+    },
     /// Records that the commands in this batch complete a forwarded request.
     CompleteRequest {
         /// The request.
@@ -346,6 +352,9 @@ pub const TIERING: &str = "tiering";
 /// The level of [`TIERING`] once the cluster's identity object is in the store.
 pub const TIERING_IDENTIFIED: i16 = 2;
 
+/// Cluster feature: a mirror has been started, so older nodes are rejected. It is never revoked.
+pub const MIRRORS: &str = "mirrors";
+
 /// Kafka's transaction feature. At level 2 and above, partition leaders add partitions to a transaction on
 /// the client's behalf, and the client gets a new epoch for each transaction (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";
@@ -368,6 +377,7 @@ impl Command {
             | Self::ChangeTokens { .. } => 3,
             Self::ChangeConfigs { scope: ConfigScope::Group(_), .. } => 4,
             Self::ChangeStore { .. } => 5,
+            Self::ChangeMirrors { .. } => 6,
             _ => 1,
         }
     }
@@ -470,8 +480,8 @@ mod tests {
 
     #[test]
     fn newer_and_malformed_records_are_refused() {
-        let newer = br#"{"version":6,"command":{"type":"something_new"}}"#;
-        assert!(matches!(decode(newer), Err(DecodeError::Newer(6))));
+        let newer = br#"{"version":7,"command":{"type":"something_new"}}"#;
+        assert!(matches!(decode(newer), Err(DecodeError::Newer(7))));
         assert!(matches!(decode(b"{}"), Err(DecodeError::Malformed(_))));
         let unknown = br#"{"version":1,"command":{"type":"something_new"}}"#;
         assert!(matches!(decode(unknown), Err(DecodeError::Malformed(_))));

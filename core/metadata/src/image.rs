@@ -11,6 +11,7 @@
 //! - Version 4 adds users, ACLs and quotas.
 //! - Version 5 adds group configs.
 //! - Version 6 adds restored topics and the tombstones of tiered storage.
+//! - Version 7 adds mirror topics and their sources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use uuid::Uuid;
 
-use super::command::{Replica, RequestId, uuid_text};
+use super::command::{MIRRORS, Replica, RequestId, uuid_text};
+use super::mirror::MirrorChange;
 use super::names::collision_key;
 use super::security::{SecurityState, UserKey};
 use super::state::{AnsweredRequests, Broker, Departed, MetadataReplicas, MetadataState, Partition, Topic};
@@ -33,7 +35,7 @@ use super::store::{StoreImage, StoreState};
 
 const MAGIC: &[u8; 8] = b"CHRNKMDI";
 /// The newest version that this build reads.
-pub const IMAGE_VERSION: u32 = 6;
+pub const IMAGE_VERSION: u32 = 7;
 
 /// An image that cannot be read.
 #[derive(Debug, Error)]
@@ -72,6 +74,8 @@ struct Image {
     security: Option<ImageSecurity>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     store: Option<StoreImage>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    mirrors: Vec<MirrorChange>,
     last_group: u64,
     last_peer: u64,
     next_producer_id: i64,
@@ -138,6 +142,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
         features: (*state.features).clone(),
         security: (!state.security.is_unused()).then(|| image_security(&state.security)),
         store: state.store.to_image(),
+        mirrors: state.mirrors.to_changes(),
         last_group: state.last_group,
         last_peer: state.last_peer,
         next_producer_id: state.next_producer_id,
@@ -146,6 +151,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     let mut partitions = image.topics.iter().flat_map(|topic| &topic.partitions);
     let version: u32 = match image.draining.is_empty() && image.departed.is_empty() {
+        _ if state.feature_level(MIRRORS) > 0 => 7,
         _ if image.store.is_some() => 6,
         _ if !image.group_configs.is_empty() => 5,
         _ if image.security.is_some() => 4,
@@ -195,6 +201,7 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         }),
         ..MetadataState::default()
     };
+    image.mirrors.iter().for_each(|change| state.mirrors.apply(change));
     for topic in image.topics {
         add_topic(&mut state, topic);
     }

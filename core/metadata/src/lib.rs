@@ -7,7 +7,7 @@
 //! - `controller`: converts admin requests to commands.
 //! - `placement`: replica assignment.
 //! - `snapshot`: the view of the metadata that every shard reads.
-//! - `producer_ids`, `security` and `store`.
+//! - `producer_ids`, `security`, `store` and `mirror`.
 //! - `recency`: limits how long a node may use ACLs that could be stale.
 //! - `first_users`: the initial users of a new cluster.
 //!
@@ -27,6 +27,7 @@ pub mod first_users;
 pub mod forward;
 pub(crate) mod groups;
 pub mod image;
+pub mod mirror;
 pub mod names;
 pub(crate) mod placement;
 pub mod producer_ids;

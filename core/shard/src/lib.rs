@@ -224,6 +224,9 @@ impl Shard {
                 let figures = self.tiering.figures(&self.context).map(Box::new);
                 self.context.reply(call, Reply::Objects(self.tiering.objects(&self.context), figures));
             }
+            Request::MirrorPositions(queries) => {
+                self.clients.mirror_positions(&mut self.context, call, &queries)
+            }
             Request::Sizes => self.clients.sizes(&mut self.context, call),
             Request::Group { partition, request } => {
                 self.group_request(call, partition, request);

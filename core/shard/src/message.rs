@@ -268,6 +268,8 @@ pub enum Request {
         /// How long the client waits.
         timeout_ms: u32,
     },
+    /// Report the positions of mirror partitions.
+    MirrorPositions(Vec<MirrorQuery>),
     /// Report the sizes of this shard's partitions.
     Sizes,
     /// The objects in tiered storage of each partition that the shard leads.
@@ -336,6 +338,8 @@ pub enum Reply {
     Transferred(Result<(), ErrorCode>),
     /// The elections that did not complete in time.
     Elected(Vec<Election>),
+    /// The position of each partition, in request order; `None` if this node does not lead it.
+    MirrorPositions(Vec<Option<MirrorPosition>>),
     /// The size of every partition of the shard.
     Sizes(Vec<PartitionSize>),
     /// The reply to [`Request::Objects`], with the shard's figures.
@@ -381,7 +385,7 @@ pub struct ProduceSlice {
     pub acks: Acks,
     /// Kafka's `timeout.ms`. Batches that are not committed by then get REQUEST_TIMED_OUT.
     pub timeout_ms: u32,
-    /// At most one item per partition.
+    /// At most one item per partition, except from a mirror.
     pub items: Vec<ProduceItem>,
 }
 
@@ -418,6 +422,8 @@ pub enum HeaderTrust {
     Known,
     /// The batch has been decompressed and validated, and its header corrected.
     Checked,
+    /// The batch comes from the source of a mirror topic, has its offset, and may be appended only in this term.
+    Mirrored(Term),
 }
 
 /// The result of a [`ProduceItem`].
@@ -640,6 +646,28 @@ pub struct DeleteItem {
     pub group: RaftGroupId,
     /// Delete the records below this offset; −1 for the high watermark.
     pub before: KafkaOffset,
+}
+
+/// One partition of [`Request::MirrorPositions`].
+#[derive(Clone, Copy, Debug)]
+pub struct MirrorQuery {
+    /// The partition's Raft group.
+    pub group: RaftGroupId,
+    /// The source's log start offset, to which the log start may move in the given term.
+    pub source_start: Option<(Term, KafkaOffset)>,
+}
+
+/// The position of a mirror partition on its leader.
+#[derive(Clone, Copy, Debug)]
+pub struct MirrorPosition {
+    /// The leader's term.
+    pub term: Term,
+    /// The log start offset.
+    pub log_start: KafkaOffset,
+    /// The high watermark.
+    pub high_watermark: KafkaOffset,
+    /// The log end offset.
+    pub log_end: KafkaOffset,
 }
 
 /// The size and offsets of a partition.

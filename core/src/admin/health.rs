@@ -100,7 +100,7 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     if state.is_stopping() {
         reasons.push("stopping: no new connections are accepted".to_owned());
     }
-    let Some(NodeView { snapshot, store_url, .. }) = state.view.get() else {
+    let Some(NodeView { snapshot, store_url, mirrors, .. }) = state.view.get() else {
         reasons.push(
             "starting: recovery is in progress, the listeners do not accept connections yet".to_owned(),
         );
@@ -120,6 +120,7 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     reasons.extend(silent(answers));
     reasons.extend(leaderless(&snapshot, answers));
     verdict.warnings.extend(warnings(&snapshot, answers));
+    verdict.warnings.extend(super::mirrors::warnings(&mirrors.status(&snapshot)));
     verdict.warnings.extend(match store_url {
         Some(url) => {
             crate::shard::TieringFigures::warnings(url, &tiering::figures(answers), !state.protection.is_on())

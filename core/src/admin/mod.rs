@@ -32,6 +32,7 @@ mod health;
 mod http;
 mod inspect;
 mod lag;
+mod mirrors;
 mod process;
 mod prometheus;
 mod protection;
@@ -61,6 +62,7 @@ pub use self::protection::Protection;
 use self::request::{Get, Response};
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
+use crate::mirror::Mirrors;
 use crate::runtime::pump::MailboxItem;
 
 /// Maximum size of a request head (the request line and the headers), in bytes.
@@ -91,6 +93,8 @@ pub struct NodeView {
     pub acceptor: Arc<AcceptorStats>,
     /// The URL of the object store.
     pub store_url: Option<String>,
+    /// The node's mirror threads.
+    pub mirrors: Arc<Mirrors>,
 }
 
 /// State shared by the endpoint's threads.

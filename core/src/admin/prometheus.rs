@@ -70,6 +70,7 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     transactions::metrics(&mut families, &answers);
     super::shares::metrics(&mut families, &answers);
     super::tiering::metrics(&mut families, &super::tiering::figures(&answers));
+    super::mirrors::metrics(&mut families, &view.mirrors.status(&view.snapshot.load()));
     requests(&mut families, view);
     traffic(&mut families, view);
     cluster(&mut families, view, &answers);

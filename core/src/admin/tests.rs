@@ -76,6 +76,7 @@ impl World {
             snapshot: Arc::new(ArcSwap::new(snapshot)),
             acceptor: Arc::default(),
             store_url: None,
+            mirrors: Arc::default(),
         };
         state.view.set(view).unwrap();
         state.open.store(true, Ordering::Release);
@@ -416,6 +417,7 @@ fn empty_view() -> NodeView {
         snapshot: Arc::new(ArcSwap::new(Arc::new(builder.current().clone()))),
         acceptor: Arc::default(),
         store_url: None,
+        mirrors: Arc::default(),
     }
 }
 

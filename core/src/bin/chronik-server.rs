@@ -1,4 +1,4 @@
-//! The broker binary: parses the command line, sets up logging, and prints a fatal error as one line.
+//! The broker binary: parses the command line, sets up logging, and prints each fatal error as one line.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal as _, Write as _};
@@ -10,7 +10,9 @@ use chronik_core::config::server::{self, LogFormat, ServerConfig};
 use chronik_core::node;
 use chronik_core::node::{dump, repair};
 use chronik_core::security_command::args::SecurityCommand;
-use chronik_core::{cluster_command, console, security_command, store_command};
+use chronik_core::{
+    cluster_command, config_command, console, mirror_command, security_command, store_command,
+};
 use chronik_net::rt::panics;
 use chronik_text::file::{self, Latin1};
 use chronik_text::path::expand_home;
@@ -25,6 +27,8 @@ fn main() -> ExitCode {
         Command::Start(args) => start(&args),
         Command::Cluster(args) => return cluster_command::run(&args),
         Command::Store(args) => return store_command::run(&args),
+        Command::Mirror(args) => return mirror_command::run(&args),
+        Command::Config(command) => return config_command::run(&command),
         Command::Topic(args) => return console::topic(&args),
         Command::Produce(args) => return console::produce(&args),
         Command::Consume(args) => return console::consume(&args),
@@ -85,7 +89,10 @@ fn configuration(args: &StartArgs) -> Result<ServerConfig, String> {
     };
     let name = path.as_ref().map(|path| path.display().to_string());
     let file = name.as_deref().zip(text.as_deref());
-    server::resolve(file, &variables, args).map_err(|error| error.to_string())
+    let lines = |errors: Vec<_>| {
+        errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\nchronik-server: ")
+    };
+    server::resolve_all(file, &variables, args).map_err(lines)
 }
 
 /// Returns the environment variables. A value that is not UTF-8 is ignored, unless the name starts with

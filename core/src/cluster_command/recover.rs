@@ -5,6 +5,7 @@ use std::io::{self, BufRead, Write};
 
 use chronik_wal::disk::OsDisk;
 use chronik_wal::identity::identity_path;
+use chronik_wal::identity::refuse_kafka_directory;
 use chronik_wal::lock::DirectoryLock;
 use serde_json::json;
 
@@ -22,6 +23,7 @@ const NAMED_MAX: usize = 20;
 /// If the recovery is not possible or not confirmed.
 pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     let refused = |error: RepairError| Failure::Refused(error.to_string());
+    refuse_kafka_directory(&OsDisk, &args.data_dir).map_err(|error| refused(error.into()))?;
     if !identity_path(&args.data_dir).exists() {
         return Err(refused(RepairError::NoData(args.data_dir.clone())));
     }

@@ -21,6 +21,7 @@ use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
 use crate::metrics::security::Visit;
+use crate::mirror::Mirrors;
 use crate::runtime::links::NodeProbe;
 use crate::runtime::router::Router;
 use crate::security::NodeSecurity;
@@ -60,6 +61,8 @@ pub struct HandlerContext {
     pub data_dir: PathBuf,
     /// The settings of the object store.
     pub store: Option<chronik_wal_remote::StoreSettings>,
+    /// The node's mirror threads.
+    pub mirrors: Arc<Mirrors>,
 }
 
 /// Maximum load, in thousandths of a core, at which a shard still accepts connections from other shards.

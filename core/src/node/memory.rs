@@ -106,6 +106,11 @@ impl MemoryBudget {
         (self.shard_bytes / 12).min(128 << 20) as usize
     }
 
+    /// Returns the node's budget for the fetches of mirror topics.
+    pub(super) fn mirror_bytes(&self) -> usize {
+        (self.total_bytes / 16).min(256 << 20) as usize
+    }
+
     /// Returns the maximum number of connections to the node.
     pub(super) fn connections(&self) -> usize {
         usize::try_from(self.total_bytes / 8 / CONNECTION_BYTES).unwrap_or(usize::MAX)

@@ -45,6 +45,8 @@ use self::start::{Opened, StartError};
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
 use crate::handlers::context::Connection;
+use crate::mirror::local::Local;
+use crate::mirror::{FetchBudget, Mirrors};
 use crate::runtime::links::Notice;
 use crate::runtime::pump::{MailboxItem, Remaining};
 use crate::security::arrivals::ArrivalRates;
@@ -86,6 +88,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         signposts,
         disk,
         store,
+        sources,
         descriptors,
         memory,
         locks,
@@ -119,7 +122,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         inboxes.push((mail_inbox, socket_inbox, peers));
     }
     let (ways, moved) = ways(shard_count)?;
-    let share_sessions = Arc::default();
+    let (share_sessions, mirrors) = (Arc::default(), Arc::<Mirrors>::default());
     let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
     let tasks = shards.into_iter().zip(inboxes).zip(moved).map(
         |((start, (mail_inbox, socket_inbox, network)), moved)| ShardTask {
@@ -137,6 +140,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             disk: disk.clone(),
             store: store.clone(),
             store_settings: config.store.as_ref().map(|store| store.settings.clone()),
+            mirrors: mirrors.clone(),
             uses_dsync,
             network,
             notices: notice_sender.clone(),
@@ -180,13 +184,24 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         snapshot: published.clone(),
         acceptor: stats.clone(),
         store_url: store.as_ref().map(|store| store.url().to_owned()),
+        mirrors: mirrors.clone(),
     });
+    let budget = FetchBudget::new(memory.mirror_bytes());
+    let local = Arc::new(Local { shards: mail.clone(), snapshot: published.clone(), budget });
+    mirrors.configure(sources, &local);
 
     let recency = security.recency.clone();
     let arrivals = Box::new(ArrivalRates::new(published.clone(), security));
     let doors = ClientPorts { ports: listeners, sockets, limits, arrivals, stats, recency };
-    let mut notices =
-        Notices { identity, network: network.as_deref(), disk: &*disk, config, keepers, inbox: notices };
+    let mut notices = Notices {
+        identity,
+        network: network.as_deref(),
+        disk: &*disk,
+        config,
+        keepers,
+        mirrors: (&mirrors, local),
+        inbox: notices,
+    };
     let mut acceptor = None;
     let ended = notices.until_registered(&published, incarnation).and_then(|asked_by| {
         if let Some(asked_by) = asked_by {
@@ -201,6 +216,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         signal = ended.as_ref().ok().copied(),
         "stopping: accepting no new connections and completing in-flight requests"
     );
+    mirrors.stop();
     admin.stops();
     drop(acceptor);
     mail.iter().for_each(stop_shard);

@@ -21,6 +21,7 @@ use chronik_net::acceptor::{
 };
 use chronik_net::rt::clock;
 use chronik_net::rt::mailbox::Sender;
+use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, RetryOnEmfile};
 use chronik_wal::identity::Identity;
 use chronik_wal::types::NodeId;
@@ -29,9 +30,12 @@ use uuid::Uuid;
 use super::heap::Trimmer;
 use super::start::StartError;
 use crate::config::server::ServerConfig;
+use crate::config::server::mirrors::reread;
 use crate::metadata::recency::Freshness;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
+use crate::mirror::local::Local;
+use crate::mirror::{Mirrors, Sources};
 use crate::runtime::links::Notice;
 use crate::runtime::links::PeerNetwork;
 use crate::security::keepers::CertificateReloaders;
@@ -66,6 +70,7 @@ pub(super) struct Notices<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) config: &'a ServerConfig,
     pub(super) keepers: CertificateReloaders,
+    pub(super) mirrors: (&'a Mirrors, Arc<Local>),
     pub(super) inbox: mpsc::Receiver<Notice>,
 }
 
@@ -108,7 +113,7 @@ impl Notices<'_> {
             let (shortest, longest) = METADATA_POLL_INTERVAL;
             match self.inbox.recv_timeout((begun.elapsed() / 32).clamp(shortest, longest)) {
                 Ok(Notice::Cluster(id)) => self.note(&id)?,
-                Ok(Notice::Reload) => self.reload_certificates(true),
+                Ok(Notice::Reload) => self.reload(),
                 Ok(Notice::Stop(name)) => return Ok(Some(name)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(Some("nobody")),
@@ -127,7 +132,7 @@ impl Notices<'_> {
         loop {
             match self.inbox.recv_timeout(TRIM_CHECK_EVERY) {
                 Ok(Notice::Cluster(id)) => self.note(&id)?,
-                Ok(Notice::Reload) => self.reload_certificates(true),
+                Ok(Notice::Reload) => self.reload(),
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
                     let connections = metrics.iter().map(|shard| shard.connections.get()).sum();
@@ -141,6 +146,20 @@ impl Notices<'_> {
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok("nobody"),
             }
+        }
+    }
+
+    /// Handles SIGHUP. If the node file or a file that it names is invalid, the sources stay as they are.
+    fn reload(&mut self) {
+        self.reload_certificates(true);
+        let Some(path) = &self.config.node_file else { return };
+        let text =
+            file::read(path, Latin1::InComments).map_err(|error| format!("{}: {error}", path.display()));
+        let configs = text
+            .and_then(|text| reread(&path.display().to_string(), &text).map_err(|error| error.to_string()));
+        match configs.and_then(|configs| Sources::read(&configs)) {
+            Ok(sources) => self.mirrors.0.configure(sources, &self.mirrors.1),
+            Err(error) => tracing::warn!(error, "cannot reload [mirrors] from the node file"),
         }
     }
 

@@ -30,6 +30,7 @@ use crate::handlers::groups::modern::sessions::ShareSessions;
 use crate::handlers::service::BrokerService;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
+use crate::mirror::Mirrors;
 use crate::runtime::links::Notice;
 use crate::runtime::links::{PeerNetwork, Peers};
 use crate::runtime::pump::{MailboxItem, Pump, Remaining, run_mailbox};
@@ -82,6 +83,8 @@ pub struct ShardTask {
     pub store: Option<Arc<Store>>,
     /// The settings of the object store.
     pub store_settings: Option<StoreSettings>,
+    /// The node's mirror threads.
+    pub mirrors: Arc<Mirrors>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync.
     pub uses_dsync: bool,
     /// The peer network and the receiver for inbound peer sockets; `None` on a standalone node.
@@ -120,6 +123,7 @@ impl ShardTask {
             disk,
             store,
             store_settings,
+            mirrors,
             uses_dsync,
             network,
             notices,
@@ -158,6 +162,7 @@ impl ShardTask {
             security,
             password_thread,
             store: store_settings,
+            mirrors,
             data_dir: seed.data_dir.clone(),
         });
         let bounds = connection_config(config, seed.shard_count, &memory);

@@ -19,7 +19,9 @@ use chronik_net_client::signpost::Signposts;
 use chronik_security::tls::is_for_host;
 use chronik_text::file::{self, Latin1};
 use chronik_wal::disk::{Disk, OsDisk};
-use chronik_wal::identity::{Identity, IdentityError, identity_path, new_directory_id};
+use chronik_wal::identity::{
+    Identity, IdentityError, identity_path, new_directory_id, refuse_kafka_directory,
+};
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FilesError, PoolLimits};
 use chronik_wal::reshard::ReshardError;
@@ -46,6 +48,7 @@ use crate::metadata::security::PasswordChange;
 use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
+use crate::mirror::Sources;
 use crate::runtime::links::{self, PeerNetwork};
 use crate::security::NodeSecurity;
 use crate::security::keepers::{CertificateReloaders, SecurityError};
@@ -98,6 +101,8 @@ pub enum StartError {
          nodes of the cluster"
     )]
     NoStore(String),
+    #[error("{0}")]
+    Mirror(String),
     #[error("{path}: {why}")]
     FirstUsers { path: PathBuf, why: String },
     #[error("cannot read the node's data: {0}")]
@@ -151,6 +156,8 @@ pub struct Opened {
     pub disk: Arc<dyn Disk>,
     /// The object store.
     pub store: Option<Arc<Store>>,
+    /// The sources of mirror topics.
+    pub(super) sources: Sources,
     /// The file descriptor budget.
     pub(super) descriptors: Descriptors,
     /// The memory budget.
@@ -180,6 +187,12 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         .map(|store| Store::open(&store.settings, store_threads))
         .transpose()?
         .map(Arc::new);
+    let sources = Sources::read(&config.mirrors).map_err(StartError::Mirror)?;
+    config
+        .wal_dir
+        .iter()
+        .chain([&config.data_dir])
+        .try_for_each(|path| refuse_kafka_directory(&OsDisk, path))?;
     let open_directories = super::privacy::make_directories(config);
     let mut locks = vec![DirectoryLock::acquire(&config.data_dir)?];
     preflight::check_data_directory(&config.data_dir)?;
@@ -238,6 +251,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         signposts,
         disk,
         store,
+        sources,
         descriptors,
         memory,
         locks,

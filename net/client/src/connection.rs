@@ -6,7 +6,9 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use chronik_net_codec::{ApiKey, FRAME_BYTES_MAX_DEFAULT, RequestHeader};
+use chronik_net_codec::{
+    ApiKey, FRAME_BYTES_MAX_DEFAULT, FetchRequest, FetchResponse, FrameReader, RequestHeader, check_response,
+};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
@@ -27,7 +29,7 @@ const BY_NAME: [(ApiKey, i16); 4] =
 const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
 
 /// One connection to one node.
-pub(crate) struct Connection {
+pub struct Connection {
     transport: Transport,
     correlation_id: i32,
     /// Highest version of each API that the node supports.
@@ -42,7 +44,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects, fetches the supported API versions, and authenticates.
-    pub(crate) fn open(address: &str, access: &Access) -> io::Result<Self> {
+    pub fn open(address: &str, access: &Access) -> io::Result<Self> {
         let mut connection =
             Self::greet(address, access).map_err(|error| probe::why_closed(address, access, error))?;
         connection.log_in()?;
@@ -78,7 +80,7 @@ impl Connection {
     }
 
     /// Sends a request and waits for the response. Returns `None` if the node does not support the API.
-    pub(crate) fn ask<A: Encodable + Message, B: Decodable>(
+    pub fn ask<A: Encodable + Message, B: Decodable>(
         &mut self,
         api: ApiKey,
         request: &A,
@@ -87,9 +89,7 @@ impl Connection {
         let ours = by_name.unwrap_or(api.versions().max);
         // For some APIs, the general-purpose codec supports fewer versions than the nodes do.
         let Some(version) = self.version(api, ours.min(A::VERSIONS.max)) else { return Ok(None) };
-        if self.renew_at.is_some_and(|renew_at| Instant::now() >= renew_at) {
-            self.log_in()?;
-        }
+        self.renew_session()?;
         match self.call(api, version, request) {
             // A listener that requires SASL closes the connection if an unauthenticated client sends an
             // ordinary request.
@@ -103,24 +103,50 @@ impl Connection {
         }
     }
 
+    /// Sends a Fetch request with this version. The records share the response's memory.
+    pub fn fetch(&mut self, version: i16, request: &FetchRequest) -> io::Result<FetchResponse> {
+        self.renew_session()?;
+        let header = self.next_header(ApiKey::Fetch, version);
+        let body = self.exchange(&header, &request.encode(&header).map_err(malformed)?.to_contiguous())?;
+        FetchResponse::decode(&mut FrameReader::new(body.into(), ApiKey::Fetch.flexible(version)), version)
+            .map_err(malformed)
+    }
+
+    /// Authenticates again if the session is about to expire.
+    pub fn renew_session(&mut self) -> io::Result<()> {
+        if self.renew_at.is_some_and(|renew_at| Instant::now() >= renew_at) { self.log_in() } else { Ok(()) }
+    }
+
     /// Returns the highest version up to `ours` that the node supports, or `None` if it does not support the
     /// API.
-    pub(crate) fn version(&self, api: ApiKey, ours: i16) -> Option<i16> {
+    pub fn version(&self, api: ApiKey, ours: i16) -> Option<i16> {
         self.versions.get(&api.key()).map(|theirs| ours.min(*theirs))
     }
 
     /// Sends a request with exactly this version.
-    pub(crate) fn call<A: Encodable, B: Decodable>(
+    pub fn call<A: Encodable, B: Decodable>(
         &mut self,
         api: ApiKey,
         version: i16,
         request: &A,
     ) -> io::Result<B> {
-        self.correlation_id += 1;
+        let header = self.next_header(api, version);
+        let mut body =
+            self.exchange(&header, &header.encode_request(request).map_err(malformed)?.to_contiguous())?;
+        check_response(api, version, &body)
+            .map_err(|error| malformed(format!("the response is invalid: {error}")))?;
+        B::decode(&mut body, version).map_err(malformed)
+    }
+
+    fn next_header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
+        self.correlation_id = self.correlation_id.wrapping_add(1);
         let client_id = Some(StrBytes::from_static_str("chronik-server"));
-        let correlation_id = self.correlation_id;
-        let header = RequestHeader { api, api_version: version, correlation_id, client_id };
-        self.transport.write_all(&header.encode_request(request).map_err(malformed)?.to_contiguous())?;
+        RequestHeader { api, api_version, correlation_id: self.correlation_id, client_id }
+    }
+
+    /// Sends a frame, and returns the body of the response.
+    fn exchange(&mut self, request: &RequestHeader, frame: &[u8]) -> io::Result<Bytes> {
+        self.transport.write_all(frame)?;
         self.transport.flush()?;
         let mut answer = self.receive().map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
@@ -129,11 +155,12 @@ impl Connection {
             _ => error,
         })?;
         let header =
-            ResponseHeader::decode(&mut answer, api.response_header_version(version)).map_err(malformed)?;
+            ResponseHeader::decode(&mut answer, request.api.response_header_version(request.api_version))
+                .map_err(malformed)?;
         if header.correlation_id != self.correlation_id {
             return Err(malformed("the response has the wrong correlation id"));
         }
-        B::decode(&mut answer, version).map_err(malformed)
+        Ok(answer)
     }
 
     fn receive(&mut self) -> io::Result<Bytes> {

@@ -18,7 +18,11 @@ AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit UpdateFeatures Describ
 SaslHandshake DescribeAcls CreateAcls DeleteAcls SaslAuthenticate DescribeClientQuotas AlterClientQuotas
 DescribeUserScramCredentials AlterUserScramCredentials
 CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken""".split()
+RESPONSES = """ApiVersions Metadata ListOffsets ListGroups OffsetFetch DescribeConfigs DescribeAcls DescribeClientQuotas
+DescribeUserScramCredentials SaslHandshake SaslAuthenticate""".split()
 FIXED = {"bool": 1, "int8": 1, "int16": 2, "uint16": 2, "int32": 4, "uint32": 4, "int64": 8, "float64": 8, "uuid": 16}
+# The client requests version 0 of ApiVersions, which has no tagged fields.
+API_VERSIONS_TAGS = {"SupportedFeatures", "FinalizedFeaturesEpoch", "FinalizedFeatures", "ZkMigrationReady"}
 MAX = 32767
 
 
@@ -46,6 +50,8 @@ def kind(type_name, field, structs):
 def fields(members, structs):
     lines = []
     for field in members:
+        if "tag" in field and field["name"] in API_VERSIONS_TAGS:
+            continue
         assert "tag" not in field, "no cold request has a known tagged field; the walker knows none"
         first, last = versions(field["versions"])
         line = f'Field::new("{field["name"]}", {first}, {"LATEST" if last == MAX else last}, '
@@ -57,13 +63,14 @@ def fields(members, structs):
     return ", ".join(lines)
 
 
-print("""//! The shapes of the cold requests, printed by `generate_shapes.py` from the schemas of Kafka 4.3.1. Do not edit.
+print("""//! The shapes of the cold requests and of the responses that a mirror reads, printed by `generate_shapes.py`
+//! from the schemas of Kafka 4.3.1. Do not edit.
 
 use super::shape::Kind::{Array, Bytes, Fixed, String, Struct};
 use super::shape::{Field, LATEST};
 """)
-for name in COLD:
-    text = "".join(line for line in open(f"{sys.argv[1]}/{name}Request.json") if not line.lstrip().startswith("//"))
+for name, message in [(name, f"{name}Request") for name in COLD] + [(f"{name}Response",) * 2 for name in RESPONSES]:
+    text = "".join(line for line in open(f"{sys.argv[1]}/{message}.json") if not line.lstrip().startswith("//"))
     schema = json.loads(text)
     structs = {struct["name"]: struct["fields"] for struct in schema.get("commonStructs", [])}
     print(f"/// {name}, key {schema['apiKey']}.")

@@ -74,7 +74,7 @@ pub use produce::{
 };
 pub use request::{DecodeError, Request, decode_request, decode_request_slice};
 pub use response::{Response, encode_response};
-pub use shape::{ShapeError, check_request};
+pub use shape::{ShapeError, check_request, check_response};
 pub use shared::{CurrentLeader, NodeEndpoint, TopicRef};
 pub use txn_markers::{TxnMarker, WriteTxnMarkersRequest};
 pub use wire::{ELEMENTS_MAX, FrameReader, Reader, STRING_BYTES_MAX, UNKNOWN_TAGS_MAX, WireError};

@@ -6,7 +6,7 @@
 pub const VERSION_MIN: u16 = 1;
 /// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
 /// ([`PIECES_FROM`]).
-pub const VERSION_MAX: u16 = TIERING_FROM;
+pub const VERSION_MAX: u16 = MIRRORS_FROM;
 /// First protocol version that supports sending frames in pieces.
 pub const PIECES_FROM: u16 = 2;
 /// First version whose nodes can read the logs of compacted topics.
@@ -23,6 +23,8 @@ pub const DISK_SPACE_FROM: u16 = 7;
 pub const WRITE_CACHING_FROM: u16 = 8;
 /// First version whose nodes support tiered storage.
 pub const TIERING_FROM: u16 = 9;
+/// First version whose nodes support mirror topics.
+pub const MIRRORS_FROM: u16 = 10;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
 /// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft

@@ -156,6 +156,27 @@ pub fn check_request(api: ApiKey, version: i16, body: &[u8]) -> Result<usize, Sh
     Ok(body.len() - reader.left())
 }
 
+/// Validates a response body like [`check_request`], if it is of an API that a broker requests from another
+/// cluster. `version` must be 0 for ApiVersions.
+pub fn check_response(api: ApiKey, version: i16, body: &[u8]) -> Result<(), ShapeError> {
+    let fields = match api {
+        ApiKey::ApiVersions => shapes::API_VERSIONS_RESPONSE,
+        ApiKey::Metadata => shapes::METADATA_RESPONSE,
+        ApiKey::ListOffsets => shapes::LIST_OFFSETS_RESPONSE,
+        ApiKey::ListGroups => shapes::LIST_GROUPS_RESPONSE,
+        ApiKey::OffsetFetch => shapes::OFFSET_FETCH_RESPONSE,
+        ApiKey::DescribeConfigs => shapes::DESCRIBE_CONFIGS_RESPONSE,
+        ApiKey::DescribeAcls => shapes::DESCRIBE_ACLS_RESPONSE,
+        ApiKey::DescribeClientQuotas => shapes::DESCRIBE_CLIENT_QUOTAS_RESPONSE,
+        ApiKey::DescribeUserScramCredentials => shapes::DESCRIBE_USER_SCRAM_CREDENTIALS_RESPONSE,
+        ApiKey::SaslHandshake => shapes::SASL_HANDSHAKE_RESPONSE,
+        ApiKey::SaslAuthenticate => shapes::SASL_AUTHENTICATE_RESPONSE,
+        _ => return Ok(()),
+    };
+    let flexible = api.flexible(version);
+    Walk { version, flexible }.structure(api.name(), fields, &mut Reader::of_response(body, flexible))
+}
+
 struct Walk {
     version: i16,
     flexible: bool,

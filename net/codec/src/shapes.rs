@@ -1,4 +1,5 @@
-//! The shapes of the cold requests, printed by `generate_shapes.py` from the schemas of Kafka 4.3.1. Do not edit.
+//! The shapes of the cold requests and of the responses that a mirror reads, printed by `generate_shapes.py`
+//! from the schemas of Kafka 4.3.1. Do not edit.
 
 use super::shape::Kind::{Array, Bytes, Fixed, String, Struct};
 use super::shape::{Field, LATEST};
@@ -823,3 +824,302 @@ pub(super) static DESCRIBE_DELEGATION_TOKEN: &[Field] = &[Field::new(
     ])),
 )
 .nullable(0, LATEST)];
+
+/// ApiVersionsResponse, key 18.
+pub(super) static API_VERSIONS_RESPONSE: &[Field] = &[
+    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+    Field::new(
+        "ApiKeys",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("ApiKey", 0, LATEST, Fixed(2)),
+            Field::new("MinVersion", 0, LATEST, Fixed(2)),
+            Field::new("MaxVersion", 0, LATEST, Fixed(2)),
+        ])),
+    ),
+    Field::new("ThrottleTimeMs", 1, LATEST, Fixed(4)),
+];
+
+/// MetadataResponse, key 3.
+pub(super) static METADATA_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 3, LATEST, Fixed(4)),
+    Field::new(
+        "Brokers",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("NodeId", 0, LATEST, Fixed(4)),
+            Field::new("Host", 0, LATEST, String),
+            Field::new("Port", 0, LATEST, Fixed(4)),
+            Field::new("Rack", 1, LATEST, String).nullable(1, LATEST),
+        ])),
+    ),
+    Field::new("ClusterId", 2, LATEST, String).nullable(2, LATEST),
+    Field::new("ControllerId", 1, LATEST, Fixed(4)),
+    Field::new(
+        "Topics",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+            Field::new("Name", 0, LATEST, String).nullable(12, LATEST),
+            Field::new("TopicId", 10, LATEST, Fixed(16)),
+            Field::new("IsInternal", 1, LATEST, Fixed(1)),
+            Field::new(
+                "Partitions",
+                0,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+                    Field::new("PartitionIndex", 0, LATEST, Fixed(4)),
+                    Field::new("LeaderId", 0, LATEST, Fixed(4)),
+                    Field::new("LeaderEpoch", 7, LATEST, Fixed(4)),
+                    Field::new("ReplicaNodes", 0, LATEST, Array(&Fixed(4))),
+                    Field::new("IsrNodes", 0, LATEST, Array(&Fixed(4))),
+                    Field::new("OfflineReplicas", 5, LATEST, Array(&Fixed(4))),
+                ])),
+            ),
+            Field::new("TopicAuthorizedOperations", 8, LATEST, Fixed(4)),
+        ])),
+    ),
+    Field::new("ClusterAuthorizedOperations", 8, 10, Fixed(4)),
+    Field::new("ErrorCode", 13, LATEST, Fixed(2)),
+];
+
+/// ListOffsetsResponse, key 2.
+pub(super) static LIST_OFFSETS_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 2, LATEST, Fixed(4)),
+    Field::new(
+        "Topics",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("Name", 0, LATEST, String),
+            Field::new(
+                "Partitions",
+                0,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("PartitionIndex", 0, LATEST, Fixed(4)),
+                    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+                    Field::new("Timestamp", 1, LATEST, Fixed(8)),
+                    Field::new("Offset", 1, LATEST, Fixed(8)),
+                    Field::new("LeaderEpoch", 4, LATEST, Fixed(4)),
+                ])),
+            ),
+        ])),
+    ),
+];
+
+/// ListGroupsResponse, key 16.
+pub(super) static LIST_GROUPS_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 1, LATEST, Fixed(4)),
+    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+    Field::new(
+        "Groups",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("GroupId", 0, LATEST, String),
+            Field::new("ProtocolType", 0, LATEST, String),
+            Field::new("GroupState", 4, LATEST, String),
+            Field::new("GroupType", 5, LATEST, String),
+        ])),
+    ),
+];
+
+/// OffsetFetchResponse, key 9.
+pub(super) static OFFSET_FETCH_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 3, LATEST, Fixed(4)),
+    Field::new(
+        "Topics",
+        0,
+        7,
+        Array(&Struct(&[
+            Field::new("Name", 0, 7, String),
+            Field::new(
+                "Partitions",
+                0,
+                7,
+                Array(&Struct(&[
+                    Field::new("PartitionIndex", 0, 7, Fixed(4)),
+                    Field::new("CommittedOffset", 0, 7, Fixed(8)),
+                    Field::new("CommittedLeaderEpoch", 5, 7, Fixed(4)),
+                    Field::new("Metadata", 0, 7, String).nullable(0, 7),
+                    Field::new("ErrorCode", 0, 7, Fixed(2)),
+                ])),
+            ),
+        ])),
+    ),
+    Field::new("ErrorCode", 2, 7, Fixed(2)),
+    Field::new(
+        "Groups",
+        8,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("GroupId", 8, LATEST, String),
+            Field::new(
+                "Topics",
+                8,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("Name", 8, 9, String),
+                    Field::new("TopicId", 10, LATEST, Fixed(16)),
+                    Field::new(
+                        "Partitions",
+                        8,
+                        LATEST,
+                        Array(&Struct(&[
+                            Field::new("PartitionIndex", 8, LATEST, Fixed(4)),
+                            Field::new("CommittedOffset", 8, LATEST, Fixed(8)),
+                            Field::new("CommittedLeaderEpoch", 8, LATEST, Fixed(4)),
+                            Field::new("Metadata", 8, LATEST, String).nullable(8, LATEST),
+                            Field::new("ErrorCode", 8, LATEST, Fixed(2)),
+                        ])),
+                    ),
+                ])),
+            ),
+            Field::new("ErrorCode", 8, LATEST, Fixed(2)),
+        ])),
+    ),
+];
+
+/// DescribeConfigsResponse, key 32.
+pub(super) static DESCRIBE_CONFIGS_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 0, LATEST, Fixed(4)),
+    Field::new(
+        "Results",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+            Field::new("ErrorMessage", 0, LATEST, String).nullable(0, LATEST),
+            Field::new("ResourceType", 0, LATEST, Fixed(1)),
+            Field::new("ResourceName", 0, LATEST, String),
+            Field::new(
+                "Configs",
+                0,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("Name", 0, LATEST, String),
+                    Field::new("Value", 0, LATEST, String).nullable(0, LATEST),
+                    Field::new("ReadOnly", 0, LATEST, Fixed(1)),
+                    Field::new("ConfigSource", 1, LATEST, Fixed(1)),
+                    Field::new("IsSensitive", 0, LATEST, Fixed(1)),
+                    Field::new(
+                        "Synonyms",
+                        1,
+                        LATEST,
+                        Array(&Struct(&[
+                            Field::new("Name", 1, LATEST, String),
+                            Field::new("Value", 1, LATEST, String).nullable(0, LATEST),
+                            Field::new("Source", 1, LATEST, Fixed(1)),
+                        ])),
+                    ),
+                    Field::new("ConfigType", 3, LATEST, Fixed(1)),
+                    Field::new("Documentation", 3, LATEST, String).nullable(0, LATEST),
+                ])),
+            ),
+        ])),
+    ),
+];
+
+/// DescribeAclsResponse, key 29.
+pub(super) static DESCRIBE_ACLS_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 0, LATEST, Fixed(4)),
+    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+    Field::new("ErrorMessage", 0, LATEST, String).nullable(0, LATEST),
+    Field::new(
+        "Resources",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("ResourceType", 0, LATEST, Fixed(1)),
+            Field::new("ResourceName", 0, LATEST, String),
+            Field::new("PatternType", 1, LATEST, Fixed(1)),
+            Field::new(
+                "Acls",
+                0,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("Principal", 0, LATEST, String),
+                    Field::new("Host", 0, LATEST, String),
+                    Field::new("Operation", 0, LATEST, Fixed(1)),
+                    Field::new("PermissionType", 0, LATEST, Fixed(1)),
+                ])),
+            ),
+        ])),
+    ),
+];
+
+/// DescribeClientQuotasResponse, key 48.
+pub(super) static DESCRIBE_CLIENT_QUOTAS_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 0, LATEST, Fixed(4)),
+    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+    Field::new("ErrorMessage", 0, LATEST, String).nullable(0, LATEST),
+    Field::new(
+        "Entries",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new(
+                "Entity",
+                0,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("EntityType", 0, LATEST, String),
+                    Field::new("EntityName", 0, LATEST, String).nullable(0, LATEST),
+                ])),
+            ),
+            Field::new(
+                "Values",
+                0,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("Key", 0, LATEST, String),
+                    Field::new("Value", 0, LATEST, Fixed(8)),
+                ])),
+            ),
+        ])),
+    )
+    .nullable(0, LATEST),
+];
+
+/// DescribeUserScramCredentialsResponse, key 50.
+pub(super) static DESCRIBE_USER_SCRAM_CREDENTIALS_RESPONSE: &[Field] = &[
+    Field::new("ThrottleTimeMs", 0, LATEST, Fixed(4)),
+    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+    Field::new("ErrorMessage", 0, LATEST, String).nullable(0, LATEST),
+    Field::new(
+        "Results",
+        0,
+        LATEST,
+        Array(&Struct(&[
+            Field::new("User", 0, LATEST, String),
+            Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+            Field::new("ErrorMessage", 0, LATEST, String).nullable(0, LATEST),
+            Field::new(
+                "CredentialInfos",
+                0,
+                LATEST,
+                Array(&Struct(&[
+                    Field::new("Mechanism", 0, LATEST, Fixed(1)),
+                    Field::new("Iterations", 0, LATEST, Fixed(4)),
+                ])),
+            ),
+        ])),
+    ),
+];
+
+/// SaslHandshakeResponse, key 17.
+pub(super) static SASL_HANDSHAKE_RESPONSE: &[Field] =
+    &[Field::new("ErrorCode", 0, LATEST, Fixed(2)), Field::new("Mechanisms", 0, LATEST, Array(&String))];
+
+/// SaslAuthenticateResponse, key 36.
+pub(super) static SASL_AUTHENTICATE_RESPONSE: &[Field] = &[
+    Field::new("ErrorCode", 0, LATEST, Fixed(2)),
+    Field::new("ErrorMessage", 0, LATEST, String).nullable(0, LATEST),
+    Field::new("AuthBytes", 0, LATEST, Bytes),
+    Field::new("SessionLifetimeMs", 1, LATEST, Fixed(8)),
+];

@@ -1,4 +1,4 @@
-//! Tagged fields specific to chronik, used between the broker and `chronik-server cluster`. Pure.
+//! Tagged fields specific to chronik, used between the broker and the commands of `chronik-server`. Pure.
 //!
 //! Clients and brokers skip tagged fields that they do not know. Numbers are big-endian.
 
@@ -22,6 +22,15 @@ pub const STORE: i32 = DRAINING + 2;
 
 /// The tag of a step of `cluster restore` (JSON) in an UpdateFeatures request without feature updates.
 pub const RESTORE: i32 = DRAINING + 3;
+
+/// The tag of mirror topics. In an UpdateFeatures request without feature updates, the field has a change
+/// (JSON). If a DescribeLogDirs request has an empty field with this tag, the response has the node's status
+/// (JSON).
+pub const MIRROR: i32 = DRAINING + 4;
+
+/// The tag of a job of `mirror check` or `mirror verify` in an UpdateFeatures request, and of the job's state in
+/// the response (both JSON). The receiving node runs the job itself.
+pub const MIRROR_JOB: i32 = DRAINING + 5;
 
 /// Encodes the value of the [`DRAINING`] field in a request.
 pub fn encode_drain_mark(node: i32, draining: bool) -> Bytes {

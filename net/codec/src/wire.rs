@@ -100,6 +100,12 @@ impl<'a> Reader<'a> {
         Self { bytes, flexible: true, limits: Limits { elements_left: bytes.len(), ..Limits::FULL } }
     }
 
+    /// Creates a reader for a response. It may have eight times as many elements as a request, because Metadata
+    /// lists every replica.
+    pub(super) fn of_response(bytes: &'a [u8], flexible: bool) -> Self {
+        Self { bytes, flexible, limits: Limits { elements_left: 8 * ELEMENTS_MAX, ..Limits::FULL } }
+    }
+
     /// Sets whether subsequent reads use the compact forms.
     pub fn set_flexible(&mut self, flexible: bool) {
         self.flexible = flexible;

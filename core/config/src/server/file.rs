@@ -9,6 +9,13 @@ use super::{Origin, ServerConfigError};
 /// Reads the node file into the settings.
 pub(super) fn read(path: &str, text: &str, settings: &mut Settings) -> Result<(), ServerConfigError> {
     let source = Source { path, text };
+    if super::import::is_server_properties(text) {
+        let problem = format!(
+            "this looks like Apache Kafka's server.properties, but a node file is TOML with Kafka's configs under \
+             [kafka]; convert it with: chronik-server config import {path}"
+        );
+        return Err(source.error(0, problem));
+    }
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         source.error(at, error.message().lines().collect::<Vec<_>>().join(", "))

@@ -1,8 +1,8 @@
 //! Rejects unknown keys. An unknown key is probably a typo, and the node would otherwise start without the
 //! intended setting.
 
-use super::ServerConfigError;
 use super::settings::{Settings, refuse};
+use super::{ServerConfigError, mirrors};
 use crate::cli::SETTINGS;
 use crate::suggest::nearest;
 
@@ -22,25 +22,25 @@ const OF_LISTENERS: [&str; 11] = [
 ];
 
 impl Settings {
-    /// Rejects unknown keys, suggesting the most similar known key.
-    pub(super) fn check_keys(&self) -> Result<(), ServerConfigError> {
-        for (key, (value, origin)) in &self.values {
-            let is_known = match key.split('.').collect::<Vec<_>>()[..] {
-                ["kafka", ..] => true,
-                ["listeners", _, of_listener] => OF_LISTENERS.contains(&of_listener),
-                ["peers", _, "kafka" | "raft"] => true,
-                // This key records that the `[authorization]` table exists. The table enables ACLs even when
-                // it is empty.
-                ["authorization"] if value.is_empty() => true,
-                ["authorization"] => {
-                    let problem = "authorization is a table: write [authorization] on a line of its own";
-                    return refuse(origin.clone(), problem.to_owned());
-                }
-                _ => SETTINGS.iter().any(|setting| setting.key == key),
-            };
-            if !is_known {
-                return refuse(origin.clone(), format!("unknown key {key}{}", hint(key)));
+    /// Rejects a key that is unknown, suggesting the most similar known key.
+    pub(super) fn check_key(&self, key: &str) -> Result<(), ServerConfigError> {
+        let (value, origin) = &self.values[key];
+        let is_known = match key.split('.').collect::<Vec<_>>()[..] {
+            ["kafka", ..] => true,
+            ["listeners", _, of_listener] => OF_LISTENERS.contains(&of_listener),
+            ["mirrors", _, of_source] => mirrors::KEYS.contains(&of_source),
+            ["peers", _, "kafka" | "raft"] => true,
+            // This key records that the `[authorization]` table exists. The table enables ACLs even when
+            // it is empty.
+            ["authorization"] if value.is_empty() => true,
+            ["authorization"] => {
+                let problem = "authorization is a table: write [authorization] on a line of its own";
+                return refuse(origin.clone(), problem.to_owned());
             }
+            _ => SETTINGS.iter().any(|setting| setting.key == key),
+        };
+        if !is_known {
+            return refuse(origin.clone(), format!("unknown key {key}{}", hint(key)));
         }
         Ok(())
     }
@@ -48,6 +48,9 @@ impl Settings {
 
 /// Returns a hint with the most similar key, or else with all valid keys of the table.
 fn hint(key: &str) -> String {
+    if key.starts_with("mirrors.") {
+        return format!("; a source is a table [mirrors.NAME] with the keys {}", mirrors::KEYS.join(" and "));
+    }
     let listener = key.strip_prefix("listeners.").and_then(|rest| rest.split_once('.'));
     let (table, word) = match listener {
         Some((name, word)) => (format!("listeners.{name}"), word),
@@ -66,7 +69,14 @@ fn hint(key: &str) -> String {
             None => format!("; valid keys of [{table}] are {}", of_table.join(", ")),
         };
     }
-    let others = ["kafka", "listeners.NAME.bind", "listeners.NAME.advertise", "peers", "authorization"];
+    let others = [
+        "kafka",
+        "listeners.NAME.bind",
+        "listeners.NAME.advertise",
+        "peers",
+        "authorization",
+        "mirrors.NAME.bootstrap",
+    ];
     let known = SETTINGS.iter().map(|setting| setting.key).chain(others);
     nearest(key, known).map(|meant| format!("; did you mean {meant}?")).unwrap_or_default()
 }

@@ -19,11 +19,14 @@ use super::timing::RaftTiming;
 use crate::endpoint::Endpoint;
 
 mod agreement;
+mod all_errors;
 mod file;
+pub mod import;
 mod items;
 mod keys;
 mod levels;
 mod listeners;
+pub mod mirrors;
 pub mod security;
 mod settings;
 pub mod store;
@@ -143,6 +146,10 @@ pub struct ServerConfig {
     pub security: SecurityConfig,
     /// The object store for tiered storage.
     pub store: Option<StoreConfig>,
+    /// The clusters from which topics may be mirrored, by name.
+    pub mirrors: BTreeMap<String, mirrors::SourceConfig>,
+    /// The node file, from which SIGHUP reloads `mirrors`.
+    pub node_file: Option<PathBuf>,
     /// The static layer of the broker's configs, by Kafka's names.
     pub kafka: ConfigMap,
 }
@@ -158,15 +165,25 @@ pub fn resolve(
     variables: &BTreeMap<String, String>,
     flags: &StartArgs,
 ) -> Result<ServerConfig, ServerConfigError> {
+    resolve_all(file, variables, flags).map_err(|mut errors| errors.swap_remove(0))
+}
+
+/// Like [`resolve`], but reports all problems.
+///
+/// # Errors
+/// At least one problem. A syntax error hides all others.
+pub fn resolve_all(
+    file: Option<(&str, &str)>,
+    variables: &BTreeMap<String, String>,
+    flags: &StartArgs,
+) -> Result<ServerConfig, Vec<ServerConfigError>> {
     let mut settings = Settings::default();
-    if let Some((path, text)) = file {
-        file::read(path, text, &mut settings)?;
-    }
-    variables::check(variables)?;
-    settings.read_variables(variables)?;
-    settings.read_flags(flags)?;
-    settings.check_keys()?;
-    settings.build()
+    let read = file.map_or(Ok(()), |(path, text)| file::read(path, text, &mut settings));
+    read.and_then(|()| variables::check(variables))
+        .and_then(|()| settings.read_variables(variables))
+        .and_then(|()| settings.read_flags(flags))
+        .map_err(|error| vec![error])?;
+    Ok(ServerConfig { node_file: file.map(|(path, _)| path.into()), ..settings.build_or_list()? })
 }
 
 /// Parses `host:port`, with an IPv6 address in brackets.

@@ -91,6 +91,31 @@ impl Settings {
         Ok(())
     }
 
+    /// Runs the checks that concern only one key.
+    pub(super) fn check_alone(&self, key: &str) -> Result<(), ServerConfigError> {
+        self.check_key(key)?;
+        let (value, origin) = &self.values[key];
+        match key.split('.').collect::<Vec<_>>()[..] {
+            ["node_id"] => self.number(key, 0, i32::MAX).map(drop),
+            ["shards"] => self.number(key, 1, SHARDS_MAX).map(drop),
+            ["memory"] => self.size(key, MEMORY_MIB_MIN).map(drop),
+            ["disk_reserve"] => self.size(key, DISK_RESERVE_MIB_MIN).map(drop),
+            ["segment_pool"] if value != "0" => self.size(key, SEGMENT_POOL_MIB_MIN).map(drop),
+            ["runtime"] => self.runtime().map(drop),
+            ["log"] => self.log_levels().map(drop),
+            ["log_format"] => self.log_format().map(drop),
+            ["bind" | "advertise", _] | ["listeners", _, "bind" | "advertise"] | ["peers", _, _]
+                if !value.is_empty() =>
+            {
+                self.endpoint(key).map(drop)
+            }
+            ["kafka", _, ..] => security::kafka::check(shown(key), value, &self.names_in("listeners"))
+                .map(drop)
+                .or_else(|problem| refuse(origin.clone(), problem)),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn build(&self) -> Result<ServerConfig, ServerConfigError> {
         let node_id = NodeId(self.number("node_id", 0, i32::MAX)?.unwrap_or(1));
         let peers = self.peers(node_id)?;
@@ -122,6 +147,8 @@ impl Settings {
             log_format: self.log_format()?,
             security: self.security(&protocols)?,
             store: self.object_store()?,
+            mirrors: self.mirror_sources()?,
+            node_file: None,
             kafka: ConfigMap::new(),
         };
         self.check_agreement(&config)?;

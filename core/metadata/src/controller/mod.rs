@@ -42,6 +42,7 @@ pub mod configs;
 mod deletion;
 mod features;
 pub mod members;
+pub mod mirrors;
 pub mod mutations;
 pub mod partitions;
 mod placer;

@@ -87,6 +87,11 @@ fn plan_topic(
         let message = "This server does not host this topic-partition.";
         return Err(RowError::new(ResponseError::UnknownTopicOrPartition, message));
     };
+    if draft.state.mirrors().is_mirror(&topic.id) {
+        let message = "The topic is a mirror, and gets its partitions from the source. Open it for changes with \
+                       `chronik-server mirror promote`.";
+        return Err(RowError::new(ResponseError::PolicyViolation, message));
+    }
     let now = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     if request.count == now && retry {
         return Ok(None);

@@ -22,6 +22,7 @@ use super::{
     unsupported_config_error,
 };
 use crate::command::{Command, GROUPS, PartitionAssignment};
+use crate::mirror;
 use crate::names::{
     CLUSTER_METADATA, CONSUMER_OFFSETS, SHARE_STATE, TRANSACTION_STATE, check_topic_name, is_internal,
 };
@@ -102,9 +103,16 @@ impl Controller {
         let mut draft = self.draft(context.snapshot);
         let (mut commands, mut awaited, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         let mut partitions = 0;
+        let links = draft.state.mirrors().links.values().filter(|_| !names.is_empty());
+        let mirrored: Vec<_> = links.flat_map(|link| mirror::compile(&link.topics)).collect();
         for name in names {
             if let Some(existing) = draft.state.topic(name) {
                 awaited.push(existing.id);
+                continue;
+            }
+            // The name is kept free for a mirror, which may be created at any moment.
+            if !mirror::is_reserved(name) && mirrored.iter().any(|patterns| patterns.is_match(name)) {
+                failed.push(((*name).to_owned(), ResponseError::UnknownTopicOrPartition));
                 continue;
             }
             let mut config_bytes_left = REQUEST_CONFIG_BYTES_MAX;

@@ -23,6 +23,7 @@ use uuid::Uuid;
 use super::chunk_map::ChunkMap;
 use super::command::Replica;
 use super::groups::GroupRules;
+use super::mirror::MirrorState;
 use super::names::is_internal;
 use super::security::SecurityState;
 use super::state::{Broker, Departed};
@@ -184,6 +185,10 @@ pub struct Snapshot {
     pub tiering_level: i16,
     /// The restored topics and the tombstones of tiered storage.
     pub store: StoreState,
+    /// Whether a mirror has ever been started. If so, nodes that do not support mirrors are rejected.
+    pub has_mirrors: bool,
+    /// The sources and the mirror topics.
+    pub mirrors: MirrorState,
     /// Users, ACLs, tokens and quotas.
     pub security: Arc<SecurityState>,
     /// The feature levels reported to clients.

@@ -59,6 +59,7 @@ impl MetadataState {
             self.collisions.remove(&key);
         }
         let topic = self.topics.remove(&name).expect("every id in `names` has its topic");
+        self.mirrors.topics.remove(id);
         if self.feature_level(TIERING) > 0 {
             self.store.topic_deleted(id);
         }

@@ -22,6 +22,7 @@ use super::command::{
     SECURITY_USED, TRANSACTIONS, TRANSACTIONS_USED, uuid_text,
 };
 use super::groups::GroupConfigs;
+use super::mirror::MirrorState;
 use super::names::{collision_key, is_internal};
 use super::security::SecurityState;
 use super::store::StoreState;
@@ -166,6 +167,8 @@ pub enum Change {
     SecurityChanged,
     /// The restored topics or the tombstones of tiered storage have changed.
     StoreChanged,
+    /// A source or a mirror topic has changed.
+    MirrorsChanged,
     /// A feature's level changed.
     FeatureChanged(String),
     /// A forwarded request was completed.
@@ -192,6 +195,7 @@ pub struct MetadataState {
     pub(super) features: Arc<BTreeMap<String, i16>>,
     pub(super) security: Arc<SecurityState>,
     pub(super) store: StoreState,
+    pub(super) mirrors: MirrorState,
     /// The highest ids used so far.
     pub(super) last_group: u64,
     pub(super) last_peer: u64,
@@ -366,6 +370,12 @@ impl MetadataState {
         &self.store
     }
 
+    /// Returns the sources and the mirror topics.
+    #[must_use]
+    pub fn mirrors(&self) -> &MirrorState {
+        &self.mirrors
+    }
+
     /// The level of a feature; 0 when it is not set.
     #[must_use]
     pub fn feature_level(&self, name: &str) -> i16 {
@@ -468,6 +478,10 @@ impl MetadataState {
             Command::ChangeStore { change } => {
                 self.store.apply(change);
                 Ok(Change::StoreChanged)
+            }
+            Command::ChangeMirrors { change } => {
+                self.mirrors.apply(change);
+                Ok(Change::MirrorsChanged)
             }
             Command::CompleteRequest { request } => self.complete_request(*request),
         }

@@ -17,7 +17,7 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 use super::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, MarkerItem, PeerMessage, Reply, TransactionMessage};
-use crate::partition::{Waiter, Waiting};
+use crate::partition::{Partition, Waiter, Waiting};
 
 /// The requester of a marker.
 #[derive(Clone, Copy, Debug)]
@@ -80,6 +80,12 @@ impl ClientRequests {
         let mut of_producer = self.markers.written.range_mut(of_producer);
         if let Some((_, written)) = of_producer.find(|(_, written)| written.item == item) {
             return written.askers.push(asker);
+        }
+        // A marker would take an offset of the source. It is needed only if the producer has written here,
+        // which means that the topic is promoted and this node's metadata is stale.
+        let is_unused = |(partition, _): (&Partition, _)| !partition.producers.is_in_transaction(producer_id);
+        if context.is_mirror(group) && context.led(group).is_ok_and(is_unused) {
+            return self.answer_marker(context, asker, ErrorCode::None);
         }
         match self.propose_marker(context, item) {
             Ok(_) if is_planted(Bug::MarkerNotAwaited) => self.answer_marker(context, asker, ErrorCode::None),

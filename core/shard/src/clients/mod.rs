@@ -15,6 +15,7 @@ mod commit_waits;
 mod early_acks;
 mod fetch;
 mod markers;
+mod mirrored;
 mod offsets;
 mod opening;
 mod produce;

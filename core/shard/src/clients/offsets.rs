@@ -330,7 +330,7 @@ impl ClientRequests {
                 .partitions
                 .get(&item.group)
                 .is_some_and(|p| p.config.cleanup_compact && !p.config.cleanup_delete);
-            outcomes.push(match compacted {
+            outcomes.push(match compacted || context.is_mirror(item.group) {
                 true => Some(Err(ErrorCode::PolicyViolation)),
                 false => context.propose_log_start(item.group, item.before, who),
             });

@@ -114,7 +114,7 @@ impl ClientRequests {
     ) -> Option<WaitingBatch> {
         let item = &held.item;
         let limits = match context.partitions.get(&item.group) {
-            Some(partition) if item.header != HeaderTrust::Checked => {
+            Some(partition) if matches!(item.header, HeaderTrust::Claimed | HeaderTrust::Known) => {
                 partition.must_open(&item.records, item.header, context.now.wall_ms)
             }
             _ => None,

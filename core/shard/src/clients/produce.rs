@@ -18,6 +18,7 @@ use chronik_wal::batch;
 use chronik_wal::entry::EntryKind;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
+use super::mirrored;
 use super::waiting_batches::WaitingBatch;
 use crate::Timer;
 use crate::clients::ClientRequests;
@@ -170,6 +171,9 @@ impl ClientRequests {
             Ok(term) => term,
             Err(outcome) => return Some(outcome),
         };
+        if !matches!(item.header, HeaderTrust::Mirrored(_)) && context.is_mirror(item.group) {
+            return Some(mirrored::closed_to_clients());
+        }
         let is_restored =
             context.partitions.get(&item.group).is_none_or(|partition| !partition.is_being_restored());
         let restored = if is_restored { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
@@ -236,6 +240,9 @@ impl ClientRequests {
         begins_at_zero: bool,
         term: Term,
     ) -> Checked {
+        if let HeaderTrust::Mirrored(fetched_in) = header {
+            return mirrored::check(context, group, records, fetched_in);
+        }
         let next_offset = context.driver.log_end_offset(group).unwrap_or_default();
         match context.partitions.get_mut(&group) {
             Some(partition) => {

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use chronik_core_metadata::command::{self, Command};
+use chronik_core_metadata::mirror::MirrorChange;
 use chronik_core_metadata::names::is_internal;
 use chronik_core_metadata::state::{Change, DEPARTED_KEPT_MAX, REQUESTS_KEPT_MAX};
 use chronik_wal::types::RaftGroupId;
@@ -80,6 +81,9 @@ fn grows(command: &Command) -> bool {
     match command {
         Command::CreateTopic { name, .. } => !is_internal(name),
         Command::AddPartitions { .. } => true,
+        Command::ChangeMirrors { change: MirrorChange::Link { link, .. } } => {
+            link.as_ref().is_some_and(|link| !link.topics.is_empty())
+        }
         Command::ChangeConfigs { changes, .. } => changes.values().any(Option::is_some),
         Command::SetCredential { credential, .. } => credential.is_some(),
         Command::ChangeAcls { added, .. } => !added.is_empty(),

@@ -301,7 +301,9 @@ impl ControllerHost {
             return self.end_plan(context, number);
         }
         let asker = std::mem::replace(&mut plan.asker, PlanAsker::Controller);
-        let mut reply = match plan.may_be_wrong() {
+        // An empty reply has no place for an error, and would confirm that the asker's metadata is current.
+        let is_catch_up = matches!(&plan.reply, ControllerReply::AutoCreate(topics) if topics.is_empty());
+        let mut reply = match plan.may_be_wrong() || is_catch_up {
             true => ControllerReply::Refused(
                 ResponseError::RequestTimedOut,
                 "the metadata quorum did not respond in time".to_owned(),

@@ -4,6 +4,8 @@ use chronik_core_metadata::command::RequestId;
 use chronik_core_metadata::controller::mutations::MutationQuota;
 use chronik_core_metadata::controller::{Plan, PlanContext};
 use chronik_core_metadata::state::Broker;
+use chronik_net_codec::messages::UpdateFeaturesResponse;
+use chronik_net_codec::peer_protocol::MIRRORS_FROM;
 use chronik_net_codec::tags;
 use chronik_wal::types::NodeId;
 use kafka_protocol::ResponseError;
@@ -46,8 +48,12 @@ impl ControllerHost {
             );
         }
         let now_ms = context.now.mono_ms;
+        let supports_mirrors = self.state.brokers().keys().all(|node| {
+            *node == context.node
+                || (context.nodes_up.contains(node) && !context.is_older_than(*node, MIRRORS_FROM))
+        });
         let before = self.controller.clone();
-        let Some(mut plan) = self.plan(request, id, now_ms) else { return };
+        let Some(mut plan) = self.plan(request, id, now_ms, supports_mirrors) else { return };
         context.limit_hit(Limit::MutationQuotas, self.mutations.take_evicted());
         if let Some(limit) = self.exceeded_limit(context, &plan.commands) {
             context.limit_hit(limit, 1);
@@ -63,6 +69,7 @@ impl ControllerHost {
         request: &ControllerRequest,
         id: RequestId,
         now_ms: u64,
+        supports_mirrors: bool,
     ) -> Option<Plan<ControllerReply>> {
         if let ControllerRequest::Register(node, broker) = request
             && let Some(refusal) = self.refuses_registration(*node, broker, now_ms)
@@ -106,9 +113,14 @@ impl ControllerHost {
                 controller.plan_voter_removal(request, &context).map(ControllerReply::RemoveVoter)
             }
             ControllerRequest::UpdateFeatures(request, version) => {
-                match request.unknown_tagged_fields.get(&tags::RESTORE) {
-                    Some(json) => super::store::plan_restore(controller, json, snapshot),
-                    None => controller
+                match [tags::RESTORE, tags::MIRROR].map(|tag| request.unknown_tagged_fields.get(&tag)) {
+                    [Some(json), _] => {
+                        super::store::plan_restore(controller, json, snapshot).map(tagged_reply)
+                    }
+                    [_, Some(json)] => {
+                        controller.plan_mirrors(json, supports_mirrors, &mut context).map(tagged_reply)
+                    }
+                    [None, None] => controller
                         .plan_feature_updates(request, *version, &context)
                         .map(ControllerReply::UpdateFeatures),
                 }
@@ -173,4 +185,11 @@ impl ControllerHost {
             ControllerReply::Refused(ResponseError::DuplicateBrokerRegistration, why)
         })
     }
+}
+
+/// Returns the reply to a change that came in a tagged field of UpdateFeatures.
+fn tagged_reply(result: Result<(), String>) -> ControllerReply {
+    let code = if result.is_ok() { 0 } else { ResponseError::InvalidRequest.code() };
+    let response = UpdateFeaturesResponse::default().with_error_code(code);
+    ControllerReply::UpdateFeatures(response.with_error_message(result.err().map(Into::into)))
 }

@@ -6,8 +6,6 @@ use chronik_core_metadata::controller::restore::RestoreItem;
 use chronik_core_metadata::controller::{Controller, Plan};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::store::StoreChange;
-use chronik_net_codec::messages::UpdateFeaturesResponse;
-use kafka_protocol::ResponseError;
 
 use super::proposals::PlanAsker;
 use super::{ControllerHost, ControllerReply};
@@ -45,7 +43,7 @@ pub(super) fn plan_restore(
     controller: &mut Controller,
     json: &[u8],
     snapshot: &Snapshot,
-) -> Plan<ControllerReply> {
+) -> Plan<Result<(), String>> {
     let is_valid = |item: &RestoreItem| match item {
         RestoreItem::Topic(topic) => {
             topic.state.partitions.iter().all(|start| restored_state(start).is_some())
@@ -53,14 +51,9 @@ pub(super) fn plan_restore(
         _ => true,
     };
     let refuse = |why: String| Plan { commands: Vec::new(), response: Err(why), awaited: Vec::new() };
-    let plan = match RestoreItem::decode_all(json) {
+    match RestoreItem::decode_all(json) {
         Ok(items) if items.iter().all(is_valid) => controller.plan_restore(&items, snapshot),
         Ok(_) => refuse("the object list of a partition is invalid".to_owned()),
         Err(error) => refuse(format!("the restore request cannot be decoded: {error}")),
-    };
-    plan.map(|result| {
-        let code = if result.is_ok() { 0 } else { ResponseError::InvalidRequest.code() };
-        let response = UpdateFeaturesResponse::default().with_error_code(code);
-        ControllerReply::UpdateFeatures(response.with_error_message(result.err().map(Into::into)))
-    })
+    }
 }

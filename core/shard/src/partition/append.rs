@@ -75,7 +75,7 @@ impl Partition {
     ) -> Checked {
         let limits = self.limits(now.wall_ms);
         let judged = match header {
-            HeaderTrust::Checked => batch::peek(&records),
+            HeaderTrust::Checked | HeaderTrust::Mirrored(_) => batch::peek(&records),
             HeaderTrust::Known | HeaderTrust::Claimed => batch::validate_trusting_header(&records, &limits),
         };
         let info = match judged {

@@ -17,7 +17,7 @@ use chronik_net::codec::messages::delete_acls_response::DeleteAclsMatchingAcl;
 use chronik_net::codec::messages::{
     AlterClientQuotasRequest, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, TopicName,
 };
-use chronik_net::codec::{Request, Response};
+use chronik_net::codec::{Request, Response, tags};
 use chronik_security::principal::Principal;
 use chronik_security::sasl::Mechanism;
 use kafka_protocol::ResponseError;
@@ -30,6 +30,9 @@ use crate::security::audit::Audit;
 /// Maximum number of items per log line. Further items go on additional lines, so that a large request does
 /// not produce an equally long line.
 const ITEMS_PER_LINE_MAX: usize = 50;
+
+/// Maximum length of a change to the mirrors in the log.
+const MIRROR_CHANGE_BYTES_MAX: usize = 4_096;
 
 /// A change that a client has requested.
 pub struct Asked {
@@ -67,7 +70,13 @@ fn is_change(request: &Request) -> bool {
         Request::AlterConfigs(request) => !request.validate_only,
         Request::IncrementalAlterConfigs(request) => !request.validate_only,
         Request::AlterClientQuotas(request) => !request.validate_only,
-        Request::UpdateFeatures(request) => !request.validate_only,
+        // chronik's own changes have no dry run.
+        Request::UpdateFeatures(request) => {
+            !request.validate_only
+                || [tags::RESTORE, tags::MIRROR]
+                    .iter()
+                    .any(|tag| request.unknown_tagged_fields.contains_key(tag))
+        }
         Request::DeleteTopics(_)
         | Request::AlterPartitionReassignments(_)
         | Request::CreateAcls(_)
@@ -156,11 +165,20 @@ fn membership_changes(request: &Request, answer: &Response) -> (&'static str, Ve
             ("voter removed", one(answer.error_code, request.voter_id.to_string()))
         }
         (Request::UpdateFeatures(request), Response::UpdateFeatures(answer))
-            if request.unknown_tagged_fields.contains_key(&chronik_net::codec::tags::RESTORE) =>
+            if request.unknown_tagged_fields.contains_key(&tags::RESTORE) =>
         {
             (
                 "metadata restored",
                 made([(answer.error_code, "a step of cluster restore".to_owned())].into_iter()),
+            )
+        }
+        (Request::UpdateFeatures(request), Response::UpdateFeatures(answer))
+            if let Some(json) = request.unknown_tagged_fields.get(&tags::MIRROR) =>
+        {
+            let change = String::from_utf8_lossy(&json[..json.len().min(MIRROR_CHANGE_BYTES_MAX)]);
+            (
+                "mirrors changed",
+                one(answer.error_code, chronik_text::terminal::printable(&change).into_owned()),
             )
         }
         (Request::UpdateFeatures(request), Response::UpdateFeatures(answer)) => {

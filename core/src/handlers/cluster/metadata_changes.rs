@@ -17,7 +17,7 @@ use chronik_net::codec::messages::{
 };
 use chronik_net::codec::{
     ErrorCode, MetadataBroker, MetadataHead, MetadataPartition, MetadataRequest, MetadataTopic,
-    MetadataWriter, Request, RequestHeader, Response,
+    MetadataWriter, Request, RequestHeader, Response, tags,
 };
 use chronik_wal::types::ShardId;
 use kafka_protocol::ResponseError;
@@ -88,6 +88,13 @@ pub async fn answer(
             Response::ListPartitionReassignments(cluster::list_reassignments(&snapshot, &request))
         }
         Request::ElectLeaders(request) => elections::elect(&context, request).await,
+        Request::UpdateFeatures(request) if request.unknown_tagged_fields.contains_key(&tags::MIRROR_JOB) => {
+            let job = serde_json::from_slice(&request.unknown_tagged_fields[&tags::MIRROR_JOB]).ok()?;
+            let state = serde_json::to_vec(&context.mirrors.poll(job)).ok()?;
+            Response::UpdateFeatures(
+                UpdateFeaturesResponse::default().with_unknown_tagged_field(tags::MIRROR_JOB, state.into()),
+            )
+        }
         request => change(&context, version, meter, request).await?,
     })
 }

@@ -80,7 +80,12 @@ pub async fn describe(
     if request.unknown_tagged_fields.contains_key(&tags::STORE) {
         super::store_report::add(&context, &snapshot, &mut result).await;
     }
-    Response::DescribeLogDirs(DescribeLogDirsResponse::default().with_results(vec![result]))
+    let mut response = DescribeLogDirsResponse::default().with_results(vec![result]);
+    if request.unknown_tagged_fields.contains_key(&tags::MIRROR) {
+        let json = serde_json::to_vec(&context.mirrors.status(&snapshot));
+        response.unknown_tagged_fields.extend(json.map(|json| (tags::MIRROR, json.into())));
+    }
+    Response::DescribeLogDirs(response)
 }
 
 /// Returns the absolute path of the node's log directory, which is the name that Kafka clients expect.

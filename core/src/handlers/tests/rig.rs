@@ -78,6 +78,7 @@ impl Rig {
             security,
             password_thread: None,
             store: None,
+            mirrors: Arc::default(),
             data_dir: "".into(),
         };
         let address = "127.0.0.1:1".parse().unwrap();

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use chronik_wal::disk::{Disk, OsDisk};
 use chronik_wal::entry::EntryKind;
-use chronik_wal::identity::{Identity, IdentityError, identity_path, shard_of};
+use chronik_wal::identity::{Identity, IdentityError, identity_path, refuse_kafka_directory, shard_of};
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FileStore, FilesError, PartitionIdentity, PartitionLog, Salvaged};
 use chronik_wal::recovery::{EntryReader, Recovered, RecoveredGroup, recover};
@@ -91,6 +91,7 @@ pub enum RepairError {
 /// # Errors
 /// A one-line reason why nothing was done.
 pub fn run(args: &RepairArgs) -> Result<Report, RepairError> {
+    refuse_kafka_directory(&OsDisk, &args.data_dir)?;
     let disk = OsDisk;
     if !identity_path(&args.data_dir).exists() {
         return Err(RepairError::NoData(args.data_dir.clone()));

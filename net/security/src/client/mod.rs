@@ -126,6 +126,14 @@ pub fn property(text: &str, key: &str) -> Result<Option<String>, PropertiesError
     Ok(last.map(|property| property.value.trim().to_owned()).filter(|value| !value.is_empty()))
 }
 
+/// Returns all keys and values of a properties file, in the order of the text. Values are trimmed.
+///
+/// # Errors
+/// If the text is too long or has an invalid escape.
+pub fn all_properties(text: &str) -> Result<Vec<(String, String)>, PropertiesError> {
+    Ok(properties::read(text)?.into_iter().map(|one| (one.key, one.value.trim().to_owned())).collect())
+}
+
 /// The source of certificates or a key.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PemSource {

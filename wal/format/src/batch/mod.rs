@@ -19,6 +19,7 @@
 //! [`assign`] and [`stamp_log_append_time`] are the only changes that a leader makes to a client's bytes.
 
 mod error;
+pub mod mirrored;
 mod produce;
 pub mod removed;
 #[cfg(test)]

@@ -90,7 +90,7 @@ impl Settings {
     /// Parses a setting as a path; `None` if it is empty. A relative path in the node file is relative to
     /// that file, so that a directory with all the files can be moved. Any other relative path is relative to
     /// the working directory.
-    pub(super) fn path(&self, key: &str) -> Option<PathBuf> {
+    pub(in crate::server) fn path(&self, key: &str) -> Option<PathBuf> {
         self.path_in(key, self.text(key)?.trim())
     }
 

@@ -21,8 +21,8 @@ use uuid::Uuid;
 use super::{Departures, FinalizedFeatures, Leader, PartitionView, Snapshot, TopicView};
 use crate::chunk_map::ChunkMap;
 use crate::command::{
-    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, Replica, TIERING, TRANSACTION_VERSION, WRITE_CACHING,
-    WRITE_CACHING_USED,
+    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, MIRRORS, Replica, TIERING, TRANSACTION_VERSION,
+    WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::groups::GroupRules;
 use crate::state::{Change, MetadataState, Partition, Topic};
@@ -72,6 +72,8 @@ impl SnapshotBuilder {
             has_write_caching: false,
             tiering_level: 0,
             store: Default::default(),
+            has_mirrors: false,
+            mirrors: Default::default(),
             groups: Arc::default(),
             security: Arc::default(),
             features: FinalizedFeatures::default(),
@@ -110,6 +112,7 @@ impl SnapshotBuilder {
             self.working.security = Arc::clone(state.security());
         }
         self.working.store = state.store().clone();
+        self.working.mirrors = state.mirrors().clone();
         self.read_departures(state);
         self.read_layers(state);
         let before = std::mem::take(&mut self.working.topics);
@@ -159,7 +162,9 @@ impl SnapshotBuilder {
             Change::SecurityChanged => self.working.security = Arc::clone(state.security()),
             Change::DrainingMarked(_) => self.working.draining = Arc::clone(state.draining()),
             Change::StoreChanged => self.working.store = state.store().clone(),
+            Change::MirrorsChanged => self.working.mirrors = state.mirrors().clone(),
             Change::TopicDeleted(topic) => {
+                self.working.mirrors = state.mirrors().clone();
                 self.working.store = state.store().clone();
                 self.working.names.remove(&topic.id);
                 self.working.topics.remove(&*topic.name);
@@ -304,6 +309,7 @@ impl SnapshotBuilder {
         self.working.has_groups = state.feature_level(GROUPS) >= GROUPS_USED;
         self.working.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
         self.working.tiering_level = state.feature_level(TIERING);
+        self.working.has_mirrors = state.feature_level(MIRRORS) > 0;
         self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
         self.working.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),

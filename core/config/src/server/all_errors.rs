@@ -1,0 +1,70 @@
+//! Finds all errors of a node's configuration, so that one run shows them together. Pure.
+//!
+//! Each key is first checked on its own. The checks that relate keys to each other then run without the invalid
+//! keys.
+//!
+//! Invariant: no error is reported that merely follows from another one.
+
+use super::settings::Settings;
+use super::{Origin, ServerConfig, ServerConfigError};
+
+/// The keys whose absence causes no error elsewhere.
+const INDEPENDENT: [&str; 10] = [
+    "shards",
+    "memory",
+    "disk_reserve",
+    "segment_pool",
+    "runtime",
+    "wal_dir",
+    "log",
+    "log_format",
+    "bind.admin",
+    "heartbeat_interval_ms",
+];
+
+/// Parts of the names of Kafka's configs that the security settings are built from.
+const OF_SECURITY: [&str; 6] =
+    ["ssl.", "sasl.", "listener.name.", "authoriz", "super.users", "allow.everyone"];
+
+/// Returns whether other keys may be wrong only because this one is invalid.
+fn has_dependents(key: &str) -> bool {
+    match key.split_once('.') {
+        _ if INDEPENDENT.contains(&key) => false,
+        Some(("kafka", name)) => OF_SECURITY.iter().any(|part| name.contains(part)),
+        Some(("mirrors" | "store", _)) => false,
+        // An unknown key outside any table is a typo of a key such as `node_id`.
+        _ => true,
+    }
+}
+
+impl Settings {
+    /// Builds the configuration, or returns all its errors in the order of their lines.
+    pub(super) fn build_or_list(mut self) -> Result<ServerConfig, Vec<ServerConfigError>> {
+        let invalid: Vec<(String, ServerConfigError)> =
+            self.values.keys().filter_map(|key| Some((key.clone(), self.check_alone(key).err()?))).collect();
+        let (keys, mut errors): (Vec<String>, Vec<ServerConfigError>) = invalid.into_iter().unzip();
+        for table in ["store.", "mirrors."] {
+            let checked = if table == "store." {
+                self.object_store().map(drop)
+            } else {
+                self.mirror_sources().map(drop)
+            };
+            let has_invalid_key = keys.iter().any(|key| key.starts_with(table));
+            if has_invalid_key || checked.is_err() {
+                errors.extend(checked.err().filter(|_| !has_invalid_key));
+                self.values.retain(|key, _| {
+                    !key.starts_with(table) && !key.ends_with(crate::tiering::SYSTEM_ENABLE)
+                });
+            }
+        }
+        keys.iter().for_each(|key| drop(self.values.remove(key)));
+        if !keys.iter().any(|key| has_dependents(key)) {
+            match self.build() {
+                Ok(config) if errors.is_empty() => return Ok(config),
+                built => errors.extend(built.err()),
+            }
+        }
+        errors.sort_by_key(|error| if let Origin::File(_, line) = error.origin { line } else { usize::MAX });
+        Err(errors)
+    }
+}

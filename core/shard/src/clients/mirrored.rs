@@ -1,0 +1,100 @@
+//! The shard's part in mirror topics: appends the batches that a mirror thread has fetched, and keeps clients'
+//! writes out. Runs on the leader's shard.
+//!
+//! Mirrored batches pass through the queues of `produce.rs`, so they wait for memory and disk space and are
+//! acknowledged like any batch with acks=all.
+//!
+//! Invariant: no mirrored batch follows a client's (core/docs/safety.md, rule 36). Within a term, this holds
+//! because the shard's metadata only moves forward. A mirrored batch is accepted only in the term for which its
+//! sender has checked that the metadata is current.
+
+use bytes::BytesMut;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::batch;
+use chronik_wal::types::{RaftGroupId, Term};
+
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Call, MirrorPosition, MirrorQuery, ProduceOutcome, Reply};
+use crate::partition::append::{Accepted, Checked, refusal};
+
+impl ShardContext {
+    /// Returns whether a partition belongs to a mirror topic, and is therefore closed to clients' writes.
+    pub(crate) fn is_mirror(&self, group: RaftGroupId) -> bool {
+        let mirrors = &self.snapshot.mirrors;
+        !mirrors.topics.is_empty()
+            && self
+                .partitions
+                .get(&group)
+                .is_some_and(|partition| mirrors.is_mirror(&partition.name.topic_id))
+    }
+
+    fn copies_in(&self, group: RaftGroupId, term: Term) -> bool {
+        self.led(group).is_ok_and(|(partition, current)| {
+            current == term && self.snapshot.mirrors.is_copying(&partition.name.topic_id)
+        })
+    }
+}
+
+/// Returns the outcome of a client's batch for a mirror topic.
+pub(super) fn closed_to_clients() -> ProduceOutcome {
+    let message =
+        "The topic is a mirror of another cluster. Open it for writes with `chronik-server mirror promote`.";
+    ProduceOutcome {
+        message: Some(message.to_owned()),
+        ..ProduceOutcome::refused(ErrorCode::PolicyViolation)
+    }
+}
+
+/// Checks that a batch which was fetched for `term` continues the log.
+pub(super) fn check(
+    context: &ShardContext,
+    group: RaftGroupId,
+    mut records: BytesMut,
+    term: Term,
+) -> Checked {
+    if !context.copies_in(group, term) {
+        return Checked::Refused(ProduceOutcome::refused(ErrorCode::FencedLeaderEpoch));
+    }
+    let mut info = match batch::peek(&records) {
+        Ok(info) => info,
+        Err(error) => return Checked::Refused(refusal(&error)),
+    };
+    if context.driver.log_end_offset(group) != Some(info.base_offset) {
+        return Checked::Refused(ProduceOutcome::refused(ErrorCode::OffsetOutOfRange));
+    }
+    info.leader_epoch = term.leader_epoch();
+    batch::assign(&mut records, info.base_offset, info.leader_epoch);
+    Checked::Append(Accepted { data: records.freeze(), info, log_append_time_ms: -1 })
+}
+
+impl ClientRequests {
+    /// Reports the positions of partitions, and moves their log starts towards those of their sources.
+    pub(crate) fn mirror_positions(&self, context: &mut ShardContext, call: Call, queries: &[MirrorQuery]) {
+        if !context.serves() {
+            return context.reply(call, Reply::Unavailable);
+        }
+        let positions = queries.iter().map(|query| position(context, query)).collect();
+        context.reply(call, Reply::MirrorPositions(positions));
+    }
+}
+
+fn position(context: &mut ShardContext, query: &MirrorQuery) -> Option<MirrorPosition> {
+    let (partition, term) = context.led(query.group).ok()?;
+    let position = MirrorPosition {
+        term,
+        log_start: partition.log_start,
+        high_watermark: partition.high_watermark,
+        log_end: context.driver.log_end_offset(query.group)?,
+    };
+    if let Some((term, start)) = query.source_start
+        && let start = start.min(position.high_watermark)
+        && start > position.log_start
+        && !partition.trimming
+        && context.copies_in(query.group, term)
+    {
+        context.partitions.get_mut(&query.group)?.trimming = true;
+        context.propose_trim(query.group, start);
+    }
+    Some(position)
+}

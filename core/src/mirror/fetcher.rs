@@ -1,0 +1,450 @@
+//! The thread that copies the partitions which one source broker leads and this node leads too.
+//!
+//! ```text
+//! open:  term and log end ─▶ confirm the metadata ─▶ read the last batch, to compare it with the source
+//! copy:  fetch ─▶ convert ─▶ wait for the previous append ─▶ append       (so a fetch overlaps a commit)
+//! ```
+//! After any failed append, the partition is opened again at the end that its shard reports.
+//!
+//! ORDER: the metadata is confirmed after the term is known. A client's batch from an earlier term was accepted
+//! after the promotion was committed, so the confirmed metadata has that promotion (core/docs/safety.md,
+//! rule 36).
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use chronik_net::codec::{ErrorCode, FetchPartitionResponse};
+use chronik_net_client::error::said;
+use chronik_wal::batch::batches;
+use chronik_wal::batch::mirrored::{Cursor, Fingerprint};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, ShardId, Term};
+
+use super::assigner::Target;
+use super::local::{Pending, TIMEOUT_MS};
+use super::source::{Bound, SourceClient, Wanted, fetched};
+use super::status::Progress;
+use super::{Source, TICK, lock};
+use crate::shard::message::{
+    Acks, HeaderTrust, MirrorPosition, MirrorQuery, ProduceItem, ProduceSlice, Reply, Request,
+};
+
+/// Time for which the source may hold a fetch that finds no records.
+const MAX_WAIT_MS: i32 = 400;
+
+/// Minimum duration of a fetch that makes no progress, in case the source responds without waiting.
+const IDLE_FETCH_EVERY: Duration = Duration::from_millis(100);
+
+/// Pause of a partition after an error, and of the thread after a failed request.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Interval at which the log starts follow those of the source.
+const TRIM_EVERY: Duration = Duration::from_secs(1);
+
+/// The last batch with records is searched for within 2 to this power offsets before the end.
+const LOOK_BACK_STEPS: u32 = 10;
+
+struct Partition {
+    target: Target,
+    /// The term in which this node leads the partition, and the position in the source.
+    open: Option<(Term, Cursor)>,
+    source_start: KafkaOffset,
+    retry_at: Instant,
+    /// The number of the last fetch that had records for this partition. The others are requested first.
+    served: u64,
+}
+
+/// The batches that one shard is committing: the partition of each, and the offset after it.
+struct Append {
+    items: Vec<(RaftGroupId, KafkaOffset)>,
+    reply: Pending,
+}
+
+struct Fetcher<'a> {
+    source: &'a Source,
+    address: &'a str,
+    client: SourceClient,
+    partitions: BTreeMap<RaftGroupId, Partition>,
+    appends: Vec<Append>,
+    fetch_count: u64,
+}
+
+pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Target>>) {
+    let client = SourceClient::new(&source.access);
+    let mut fetcher =
+        Fetcher { source, address, client, partitions: BTreeMap::new(), appends: Vec::new(), fetch_count: 0 };
+    let mut trimmed_at = Instant::now();
+    source.local.budget.fetchers.fetch_add(1, Ordering::Relaxed);
+    while !source.is_stopped() {
+        match assignments.try_recv() {
+            Ok(targets) => fetcher.adopt(targets),
+            Err(TryRecvError::Disconnected) => break,
+            Err(TryRecvError::Empty) => fetcher.step(),
+        }
+        if trimmed_at.elapsed() >= TRIM_EVERY {
+            fetcher.trim();
+            trimmed_at = Instant::now();
+        }
+    }
+    fetcher.settle();
+    source.local.budget.fetchers.fetch_sub(1, Ordering::Relaxed);
+}
+
+impl Fetcher<'_> {
+    fn adopt(&mut self, targets: Vec<Target>) {
+        self.settle();
+        let mut before = std::mem::take(&mut self.partitions);
+        for target in targets {
+            let (group, source_start) = (target.group, KafkaOffset(target.start()));
+            let partition = match before.remove(&group) {
+                Some(known) => Partition { target, ..known },
+                None => Partition { target, open: None, source_start, retry_at: Instant::now(), served: 0 },
+            };
+            self.partitions.insert(group, partition);
+        }
+    }
+
+    fn step(&mut self) {
+        self.open();
+        let (max_bytes, pause) = self.allowance();
+        let is_ready =
+            |partition: &Partition| partition.open.is_some() && partition.retry_at <= Instant::now();
+        let mut ready: Vec<&Partition> =
+            self.partitions.values().filter(|partition| is_ready(partition)).collect();
+        if ready.is_empty() || !pause.is_zero() {
+            self.settle();
+            return std::thread::sleep(if pause.is_zero() { TICK / 4 } else { pause.min(TICK) });
+        }
+        ready.sort_by_key(|partition| partition.served);
+        let groups: Vec<RaftGroupId> = ready.iter().map(|partition| partition.target.group).collect();
+        let at = Instant::now();
+        match self.fetch(&groups, max_bytes) {
+            Ok(rows) => {
+                let before = self.fetch_offsets(&groups);
+                let converted =
+                    rows.iter().map(|(place, row)| (groups[*place], self.convert(groups[*place], row, at)));
+                let converted = converted.collect();
+                self.charge(rows.values().map(FetchPartitionResponse::record_bytes).sum());
+                drop(rows);
+                self.settle();
+                self.append(converted);
+                if self.fetch_offsets(&groups) == before {
+                    std::thread::sleep(IDLE_FETCH_EVERY.saturating_sub(at.elapsed()));
+                }
+            }
+            Err(error) => {
+                self.settle();
+                // The broker may come back with other records, so each last batch is compared again.
+                groups.iter().for_each(|group| self.close(*group, Some(error.clone()), RETRY_PAUSE));
+                self.source.wants_metadata.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn fetch_offsets(&self, groups: &[RaftGroupId]) -> Vec<Option<KafkaOffset>> {
+        let offset = |group| self.partitions[group].open.as_ref().map(|(_, cursor)| cursor.next_fetch().0);
+        groups.iter().map(offset).collect()
+    }
+
+    /// Returns the size of the next fetch, and the time until the rate limit allows it.
+    fn allowance(&self) -> (usize, Duration) {
+        let max_bytes = self.source.local.budget.fetch_bytes();
+        let Some(rate) = self.rate() else { return (max_bytes, Duration::ZERO) };
+        let pause = lock(&self.source.next_fetch_at).saturating_duration_since(Instant::now());
+        (max_bytes.min(usize::try_from(rate / 4).unwrap_or(usize::MAX)).max(1), pause)
+    }
+
+    fn rate(&self) -> Option<u64> {
+        self.source.local.snapshot.load().mirrors.links.get(&self.source.name)?.rate
+    }
+
+    fn charge(&self, bytes: usize) {
+        self.source.board().report.fetched_bytes += bytes as u64;
+        if let Some(rate) = self.rate() {
+            let mut next = lock(&self.source.next_fetch_at);
+            *next = Instant::now().max(*next) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+        }
+    }
+
+    /// Opens the partitions that are closed and whose appends have all been committed.
+    fn open(&mut self) {
+        let now = Instant::now();
+        let closed = self.partitions.values_mut().filter(|one| one.open.is_none() && one.retry_at <= now);
+        let queries: Vec<MirrorQuery> = closed
+            .map(|partition| {
+                partition.retry_at = now + TICK;
+                MirrorQuery { group: partition.target.group, source_start: None }
+            })
+            .collect();
+        let mut positions = self.source.local.positions(queries.into_iter());
+        positions.retain(|_, position| position.high_watermark == position.log_end);
+        if positions.is_empty() {
+            return;
+        }
+        let snapshot = self.source.local.current_snapshot();
+        for (group, position) in positions {
+            let target = &self.partitions[&group].target;
+            let cursor = match &snapshot {
+                Some(snapshot) if !snapshot.mirrors.is_copying(&target.topic_id.0) => continue,
+                Some(_) => self.resume(target, position),
+                None => Err("the active controller of this cluster does not respond".to_owned()),
+            };
+            match (cursor, self.partitions.get_mut(&group)) {
+                (Ok(cursor), Some(partition)) => {
+                    (partition.open, partition.retry_at) = (Some((position.term, cursor)), now)
+                }
+                (failure, _) => self.close(group, failure.err(), RETRY_PAUSE),
+            }
+            self.report(group, |progress| progress.reached(position.high_watermark.0));
+        }
+    }
+
+    /// Returns the cursor at the end of a partition's log.
+    fn resume(&self, target: &Target, position: MirrorPosition) -> Result<Cursor, String> {
+        let mut last = None;
+        // Compaction rewrites batches on both sides, so they cannot be compared.
+        let steps = if target.tombstones_kept_ms.is_some() { 0 } else { LOOK_BACK_STEPS };
+        let offsets = (0..steps).map(|step| position.log_end.plus(-(1 << step)));
+        for offset in offsets.take_while(|offset| *offset >= position.log_start) {
+            let read = self.source.local.read(target.group, offset, 1);
+            let read =
+                read.map_err(|error| format!("the mirror's last batch cannot be read: {}", error.name()))?;
+            let mut found = read.iter().flat_map(|data| batches(data).flatten());
+            last = found
+                .find(|(info, _)| !info.is_without_records())
+                .map(|(info, batch)| Fingerprint::of(&info, batch));
+            if last.is_some() {
+                break;
+            }
+        }
+        let mut cursor = Cursor::new(position.log_end, last);
+        cursor.skip_to(KafkaOffset(target.start()));
+        Ok(cursor)
+    }
+
+    fn fetch(
+        &mut self,
+        groups: &[RaftGroupId],
+        max_bytes: usize,
+    ) -> Result<BTreeMap<usize, FetchPartitionResponse>, String> {
+        if !self.client.is_connected(self.address) {
+            let found = self.client.cluster_id_at(self.address)?;
+            let snapshot = self.source.local.snapshot();
+            if snapshot.mirrors.links.get(&self.source.name).is_none_or(|link| link.cluster_id != found) {
+                self.client.disconnect();
+                return Err(format!("{} belongs to another cluster, {found}", self.address));
+            }
+        }
+        let wanted = groups.iter().map(|group| {
+            let Partition { target, open, .. } = &self.partitions[group];
+            let (_, cursor) = open.as_ref().expect("only open partitions are fetched");
+            Wanted {
+                topic: &target.topic,
+                topic_id: target.mirror.source_topic_id.0,
+                partition: target.partition,
+                cursor,
+            }
+        });
+        self.fetch_count += 1;
+        self.client.fetch(self.address, &wanted.collect::<Vec<_>>(), max_bytes, MAX_WAIT_MS)
+    }
+
+    /// Handles one partition of a response that was requested at `at`. Returns the batches to append.
+    fn convert(&mut self, group: RaftGroupId, row: &FetchPartitionResponse, at: Instant) -> Vec<BytesMut> {
+        let mut converted = Vec::new();
+        let failure = match row.error {
+            ErrorCode::None => self.accept(group, row, at, &mut converted),
+            ErrorCode::OffsetOutOfRange => self.check_range(group),
+            error => {
+                self.source.wants_metadata.fetch_or(error.retriable(), Ordering::Relaxed);
+                let pause = if error == ErrorCode::NotLeaderOrFollower { TICK } else { RETRY_PAUSE };
+                self.postpone(group, format!("the source responds with {}", said(error.code(), None)), pause);
+                Ok(())
+            }
+        };
+        if let Err(why) = failure {
+            // The batches before the defect are valid, and are committed while the topic still accepts them.
+            self.settle();
+            self.append(vec![(group, std::mem::take(&mut converted))]);
+            self.settle();
+            self.partitions[&group].target.fail(self.source, &why);
+            self.close(group, Some(why), RETRY_PAUSE);
+        }
+        converted
+    }
+
+    fn accept(
+        &mut self,
+        group: RaftGroupId,
+        row: &FetchPartitionResponse,
+        at: Instant,
+        out: &mut Vec<BytesMut>,
+    ) -> Result<(), String> {
+        if let Some(diverging) = row.diverging_epoch {
+            return Err(format!("the source has lost its records from offset {} on", diverging.end_offset));
+        }
+        // A new leader of the source may briefly report such a high watermark.
+        if row.log_start_offset > row.high_watermark {
+            let why = format!("the source reports the log start {} beyond its end", row.log_start_offset);
+            self.postpone(group, why, RETRY_PAUSE);
+            return Ok(());
+        }
+        self.source_starts_at(group, row.log_start_offset);
+        let Some(Partition { open: Some((_, cursor)), served, source_start, .. }) =
+            self.partitions.get_mut(&group)
+        else {
+            return Ok(());
+        };
+        if row.record_bytes() > 0 {
+            *served = self.fetch_count;
+        }
+        cursor.convert(fetched(row), out).map_err(|error| error.to_string())?;
+        let (is_ahead, source_start) = (cursor.end().0 > row.high_watermark, source_start.0);
+        self.report(group, |progress| {
+            (progress.error, progress.source_start) = (None, source_start);
+            progress.source_seen(row.last_stable_offset, row.high_watermark, at);
+        });
+        if is_ahead { self.check_range(group) } else { Ok(()) }
+    }
+
+    /// Asks the source for its log start and its end, because they may not enclose the mirror's end. A new
+    /// leader refuses this request until its high watermark is up to date.
+    fn check_range(&mut self, group: RaftGroupId) -> Result<(), String> {
+        let Partition { target, open: Some((_, cursor)), .. } = &self.partitions[&group] else {
+            return Ok(());
+        };
+        let (name, end, asked) =
+            ([(target.topic.to_string(), target.partition)], cursor.end().0, cursor.next_fetch().0);
+        let [start, source_end] = [Bound::LogStart, Bound::HighWatermark]
+            .map(|bound| self.client.offsets_at(self.address, &name, bound).ok()?.into_values().next());
+        match (start, source_end) {
+            (_, Some(source_end)) if source_end < end => {
+                return Err(format!(
+                    "the source ends at offset {source_end}, but the mirror has records up to {end}"
+                ));
+            }
+            (Some(start), _) if start > asked.0 => self.source_starts_at(group, start),
+            _ => self.postpone(group, format!("the source does not serve offset {asked} now"), RETRY_PAUSE),
+        }
+        Ok(())
+    }
+
+    fn source_starts_at(&mut self, group: RaftGroupId, start: i64) {
+        let Some(Partition { target, open: Some((_, cursor)), source_start, .. }) =
+            self.partitions.get_mut(&group)
+        else {
+            return;
+        };
+        *source_start = KafkaOffset(start).max(*source_start);
+        let skipped = cursor.skip_to(KafkaOffset(start));
+        // Records that were gone before the mirror began are not lost.
+        let has_been_level =
+            || self.source.board().partitions.get(&group).is_some_and(|one| one.has_been_level);
+        if skipped > 0 && (cursor.end().0 > 0 || has_been_level()) {
+            let (topic, partition) = (&*target.topic, target.partition);
+            tracing::warn!(
+                topic,
+                partition,
+                skipped,
+                start,
+                "the source deleted offsets before they were mirrored"
+            );
+            self.source.board().report.lost_offsets += skipped.unsigned_abs();
+        }
+    }
+
+    fn append(&mut self, converted: Vec<(RaftGroupId, Vec<BytesMut>)>) {
+        let mut by_shard: BTreeMap<ShardId, (Vec<ProduceItem>, Vec<_>)> = BTreeMap::new();
+        for (group, batches) in converted.into_iter().filter(|(_, batches)| !batches.is_empty()) {
+            let Some((term, _)) = self.partitions[&group].open else { continue };
+            let (items, ends) = by_shard.entry(self.source.local.owner(group)).or_default();
+            for records in batches {
+                ends.push((
+                    group,
+                    chronik_wal::batch::peek(&records).expect("a converted batch").next_offset(),
+                ));
+                items.push(ProduceItem {
+                    group,
+                    records,
+                    header: HeaderTrust::Mirrored(term),
+                    transaction: None,
+                });
+            }
+        }
+        for (shard, (items, ends)) in by_shard {
+            let request = Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: TIMEOUT_MS, items });
+            self.appends.push(Append { items: ends, reply: self.source.local.send(shard, request) });
+        }
+    }
+
+    /// Waits for the appends in flight.
+    fn settle(&mut self) {
+        for Append { items, reply } in std::mem::take(&mut self.appends) {
+            let outcomes = if let Reply::Produce(outcomes) = reply.wait() { outcomes } else { Vec::new() };
+            let mut results: BTreeMap<RaftGroupId, Result<KafkaOffset, ErrorCode>> = BTreeMap::new();
+            for (place, (group, end)) in items.into_iter().enumerate() {
+                let error =
+                    outcomes.get(place).map_or(ErrorCode::NotLeaderOrFollower, |outcome| outcome.error);
+                if let first @ Ok(_) = results.entry(group).or_insert(Ok(end)) {
+                    *first = if error == ErrorCode::None { Ok(end) } else { Err(error) };
+                }
+            }
+            for (group, result) in results {
+                match result {
+                    Ok(end) => self.report(group, |progress| progress.reached(end.0)),
+                    Err(
+                        ErrorCode::NotLeaderOrFollower
+                        | ErrorCode::FencedLeaderEpoch
+                        | ErrorCode::OffsetOutOfRange,
+                    ) => {
+                        self.close(group, None, Duration::ZERO);
+                    }
+                    Err(error) => self.close(
+                        group,
+                        Some(format!("this cluster responds with {}", error.name())),
+                        RETRY_PAUSE,
+                    ),
+                }
+            }
+        }
+    }
+
+    /// Moves the log starts towards those of the source, and closes the partitions whose term has ended.
+    fn trim(&mut self) {
+        let open = self
+            .partitions
+            .iter()
+            .filter_map(|(group, one)| Some((*group, one.open.as_ref()?.0, one.source_start)));
+        let open: Vec<_> = open.collect();
+        let queries = open
+            .iter()
+            .map(|(group, term, start)| MirrorQuery { group: *group, source_start: Some((*term, *start)) });
+        let positions = self.source.local.positions(queries);
+        for (group, term, _) in open {
+            if positions.get(&group).is_none_or(|position| position.term != term) {
+                self.close(group, None, Duration::ZERO);
+            }
+        }
+    }
+
+    fn postpone(&mut self, group: RaftGroupId, error: String, pause: Duration) {
+        self.partitions
+            .get_mut(&group)
+            .into_iter()
+            .for_each(|partition| partition.retry_at = Instant::now() + pause);
+        self.report(group, |progress| progress.error = Some(error));
+    }
+
+    fn close(&mut self, group: RaftGroupId, error: Option<String>, pause: Duration) {
+        self.partitions.get_mut(&group).into_iter().for_each(|partition| partition.open = None);
+        error.into_iter().for_each(|error| self.postpone(group, error, pause));
+    }
+
+    fn report(&self, group: RaftGroupId, change: impl FnOnce(&mut Progress)) {
+        if let Some(progress) = self.source.board().partitions.get_mut(&group) {
+            change(progress);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The flags of the `mirror` commands.
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use crate::config::cli::ClientArgs;
+use crate::config::size::parse_size;
+
+/// The flags of all `mirror` commands.
+#[derive(Clone, Debug, Args)]
+pub struct MirrorArgs {
+    /// Connection and output flags.
+    #[command(flatten)]
+    pub client: ClientArgs,
+    /// Seconds to wait for the cluster or the source.
+    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 600)]
+    pub timeout: u64,
+    /// The subcommand to run.
+    #[command(subcommand)]
+    pub command: MirrorCommand,
+}
+
+/// The subcommands of `mirror`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum MirrorCommand {
+    /// Show what would be copied from a source and what cannot be. Changes nothing. Exits with 1 if a selected
+    /// topic cannot be mirrored. Without --topic, checks all topics and groups.
+    Check(Selection),
+    /// Mirror the matching topics of a source, including those that are created later. Running it again adds
+    /// to the earlier selection.
+    Start(StartMirrorArgs),
+    /// Show the state and the lag of each mirror topic. Exits with 1 if a topic has failed.
+    Status(StatusArgs),
+    /// Stop copying records until `mirror resume`.
+    Pause(Topics),
+    /// Continue to copy paused, draining or failed topics.
+    Resume(Topics),
+    /// Open topics for writes, once the source's producers have stopped and all records and group offsets are
+    /// here.
+    Promote(Topics),
+    /// Open topics for writes immediately, because the source is gone. Records not yet copied stay missing.
+    Failover(Topics),
+    /// Compare every record of the topics with the source. Exits with 1 if there is a difference.
+    Verify(Topics),
+    /// Forget a source whose topics are all promoted or deleted. Topics and ACLs stay.
+    Stop {
+        /// The name of the source.
+        source: String,
+    },
+}
+
+/// What to copy from a source.
+#[derive(Clone, Debug, Args)]
+pub struct Selection {
+    /// The name of a [mirrors.NAME] table in the node files.
+    pub source: String,
+    /// Regular expression for whole topic names, such as 'orders.*'. Can be repeated.
+    #[arg(long = "topic", value_name = "PATTERN")]
+    pub topics: Vec<String>,
+    /// Regular expression for the groups whose committed offsets are copied. Can be repeated.
+    #[arg(long = "group", value_name = "PATTERN")]
+    pub groups: Vec<String>,
+    /// Copy the source's ACLs too.
+    #[arg(long)]
+    pub acls: bool,
+}
+
+/// The flags of `mirror start`.
+#[derive(Clone, Debug, Args)]
+pub struct StartMirrorArgs {
+    /// What to copy.
+    #[command(flatten)]
+    pub selection: Selection,
+    /// Where the topics that exist now begin. Topics that are created later are always copied completely.
+    #[arg(long, value_enum, default_value_t = Begin::Earliest)]
+    pub from: Begin,
+    /// Maximum bytes per second that each node fetches, such as 50MiB. 0 removes the limit.
+    #[arg(long, value_name = "BYTES", value_parser = |text: &str| parse_size(text).ok_or("must be a size such as 50MiB"))]
+    pub rate: Option<u64>,
+}
+
+/// The position at which a mirror begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Begin {
+    /// The oldest record.
+    #[value(alias = "beginning")]
+    Earliest,
+    /// The current end.
+    #[value(alias = "end")]
+    Latest,
+}
+
+/// The flags of `mirror status`.
+#[derive(Clone, Debug, Args)]
+pub struct StatusArgs {
+    /// Show only these topics.
+    #[arg(value_name = "TOPIC")]
+    pub topics: Vec<String>,
+    /// First wait, with a progress bar, until the mirrors have caught up.
+    #[arg(long)]
+    pub wait: bool,
+}
+
+/// Some or all mirror topics.
+#[derive(Clone, Debug, Args)]
+pub struct Topics {
+    /// The topic names.
+    #[arg(value_name = "TOPIC", required_unless_present = "all", conflicts_with = "all")]
+    pub topics: Vec<String>,
+    /// All mirror topics.
+    #[arg(long)]
+    pub all: bool,
+}

@@ -1,0 +1,176 @@
+//! The requests of the `mirror` commands, and the merged status of all nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_core_cli::cluster_command::{Failure, access};
+use chronik_net::codec::messages::{
+    DescribeLogDirsRequest, DescribeLogDirsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
+use chronik_net::codec::{ApiKey, ErrorCode, tags};
+use chronik_net_client::brokers::Brokers;
+use chronik_net_client::client::Deadline;
+use chronik_net_client::error::said;
+use chronik_text::suggest::nearest;
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::args::MirrorArgs;
+use crate::metadata::controller::mirrors::MirrorRequest;
+use crate::metadata::mirror::{Link, Phase};
+use crate::mirror::jobs::{JobRequest, JobState};
+use crate::mirror::local::carrying;
+use crate::mirror::status::{NodeStatus, PartitionStatus, SourceStatus, TopicStatus};
+
+/// This cluster, and the time by which the command must end.
+pub(super) struct Cluster {
+    brokers: Brokers,
+    pub(super) deadline: Deadline,
+}
+
+/// The mirrors of the whole cluster.
+#[derive(Debug, Default)]
+pub(super) struct View {
+    /// The sources in the node file of each node that has responded.
+    pub(super) nodes: BTreeMap<i32, BTreeMap<String, SourceStatus>>,
+    /// The states in which the nodes see the topics. They differ briefly after a change.
+    pub(super) phases: BTreeSet<(String, Phase)>,
+    pub(super) links: BTreeMap<String, Link>,
+    /// The topics as the node with the newest metadata sees them, with the partitions of all nodes.
+    pub(super) topics: BTreeMap<String, TopicStatus>,
+}
+
+impl View {
+    pub(super) fn merge(statuses: BTreeMap<i32, NodeStatus>) -> Self {
+        let newest = statuses.values().max_by_key(|status| status.index).cloned().unwrap_or_default();
+        let mut view = Self { links: newest.links, topics: newest.topics, ..Self::default() };
+        view.topics.values_mut().for_each(|topic| topic.partitions.clear());
+        for (node, status) in statuses {
+            view.nodes.insert(node, status.sources);
+            for (name, reported) in status.topics {
+                if let Some(topic) = view.topics.get_mut(&name).filter(|topic| topic.id == reported.id) {
+                    topic.partitions.extend(reported.partitions);
+                    view.phases.insert((name, reported.mirror.phase));
+                }
+            }
+        }
+        // A replaced leader may not know it yet. Of two reports, the one with the higher end is newer.
+        let age = |one: &PartitionStatus| one.source.map_or(u64::MAX, |source| source.age_ms);
+        for topic in view.topics.values_mut() {
+            topic.partitions.sort_by_key(|one| (one.partition, std::cmp::Reverse(one.end), age(one)));
+            topic.partitions.dedup_by_key(|one| one.partition);
+        }
+        view
+    }
+
+    /// Returns the named topics, or all if no name is given.
+    pub(super) fn select(&self, names: &[String]) -> Result<BTreeMap<&str, &TopicStatus>, Failure> {
+        if let Some(name) = names.iter().find(|name| !self.topics.contains_key(*name)) {
+            let meant = nearest(name, self.topics.keys().map(String::as_str));
+            let hint = meant
+                .map_or("`mirror status` lists them".to_owned(), |meant| format!("did you mean '{meant}'?"));
+            return Err(Failure::Refused(format!("there is no mirror topic '{name}'; {hint}")));
+        }
+        let all = self.topics.iter().map(|(name, topic)| (name.as_str(), topic));
+        Ok(all.filter(|(name, _)| names.is_empty() || names.iter().any(|one| one == name)).collect())
+    }
+
+    /// Returns what each node reports about a source.
+    pub(super) fn reports<'a>(&'a self, source: &'a str) -> impl Iterator<Item = (i32, &'a SourceStatus)> {
+        self.nodes.iter().filter_map(move |(node, sources)| Some((*node, sources.get(source)?)))
+    }
+
+    /// Returns a message if the node file of a node lacks a source.
+    pub(super) fn unconfigured(&self, source: &str) -> Option<String> {
+        let lacking = self.nodes.iter().filter(|(_, sources)| !sources.contains_key(source));
+        let nodes: Vec<String> = lacking.map(|(node, _)| format!("node {node}")).collect();
+        let meant =
+            nearest(source, self.nodes.values().flat_map(|sources| sources.keys().map(String::as_str)));
+        let meant = meant.filter(|meant| *meant != source).map(|meant| format!(" (did you mean {meant}?)"));
+        (!nodes.is_empty()).then(|| {
+            format!(
+                "[mirrors.{source}] is missing from the node file of {}{}; add it with bootstrap = \"HOST:PORT\", and \
+                 send SIGHUP to the node",
+                nodes.join(", "),
+                meant.unwrap_or_default()
+            )
+        })
+    }
+}
+
+impl Cluster {
+    pub(super) fn new(args: &MirrorArgs) -> Result<Self, Failure> {
+        let deadline = Deadline::after(Duration::from_secs(args.timeout.min(u32::MAX.into())));
+        Ok(Self { brokers: Brokers::new(access::of(&args.client)?), deadline })
+    }
+
+    /// Returns the status of all nodes that respond.
+    pub(super) fn view(&mut self) -> Result<View, Failure> {
+        let request = DescribeLogDirsRequest::default()
+            .with_topics(Some(Vec::new()))
+            .with_unknown_tagged_field(tags::MIRROR, Bytes::new());
+        let (mut statuses, mut last_error) = (BTreeMap::new(), String::new());
+        for node in self.brokers.nodes()? {
+            let response: DescribeLogDirsResponse =
+                match self.brokers.ask(node, ApiKey::DescribeLogDirs, &request) {
+                    Ok(response) => response,
+                    Err(error) => {
+                        last_error = error.to_string();
+                        continue;
+                    }
+                };
+            if response.error_code != 0 {
+                return Err(Failure::Refused(format!("node {node}: {}", said(response.error_code, None))));
+            }
+            let json = response.unknown_tagged_fields.get(&tags::MIRROR);
+            let status = json.and_then(|json| serde_json::from_slice(json).ok()).ok_or_else(|| {
+                Failure::Refused(format!("node {node} does not support mirror topics: upgrade it, or pass a chronik node to --bootstrap"))
+            })?;
+            statuses.insert(node, status);
+        }
+        if statuses.is_empty() { Err(Failure::Unreachable(last_error)) } else { Ok(View::merge(statuses)) }
+    }
+
+    /// Sends a change to the active controller.
+    pub(super) fn change(&mut self, request: &MirrorRequest) -> Result<(), Failure> {
+        loop {
+            let response: UpdateFeaturesResponse =
+                self.brokers.client.ask(ApiKey::UpdateFeatures, &carrying(request))?;
+            match (ErrorCode::from_wire(response.error_code), response.error_message) {
+                (ErrorCode::None, _) => return Ok(()),
+                (error, _) if error.retriable() && self.deadline.pause() => {}
+                (ErrorCode::InvalidRequest, Some(message)) => {
+                    return Err(Failure::Refused(message.to_string()));
+                }
+                (_, message) => return Err(Failure::Refused(said(response.error_code, message.as_ref()))),
+            }
+        }
+    }
+
+    /// Starts a job on a node, or polls it.
+    pub(super) fn poll(&mut self, node: i32, job: &JobRequest) -> Result<JobState, Failure> {
+        let json = serde_json::to_vec(job).expect("a request is plain data");
+        let request = UpdateFeaturesRequest::default()
+            .with_validate_only(true)
+            .with_unknown_tagged_field(tags::MIRROR_JOB, json.into());
+        let failure = |why: String| Failure::Refused(format!("node {node}, source {}: {why}", job.source));
+        let response: UpdateFeaturesResponse = self
+            .brokers
+            .ask(node, ApiKey::UpdateFeatures, &request)
+            .map_err(|error| failure(error.to_string()))?;
+        let json = response.unknown_tagged_fields.get(&tags::MIRROR_JOB);
+        match json.and_then(|json| serde_json::from_slice(json).ok()) {
+            Some(JobState::Failed(why)) => Err(failure(why)),
+            Some(state) => Ok(state),
+            None => Err(failure(said(response.error_code, response.error_message.as_ref()))),
+        }
+    }
+}
+
+/// Returns a progress bar with an estimate of the remaining time. It is shown only on a terminal.
+pub(super) fn progress_bar(activity: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} [{bar:30}] {human_pos}/{human_len} offsets, {eta} left");
+    ProgressBar::new(0)
+        .with_style(style.expect("the template is valid").progress_chars("=> "))
+        .with_message(activity)
+}

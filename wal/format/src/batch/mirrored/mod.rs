@@ -1,0 +1,264 @@
+//! Converts the batches that another cluster returns to a `read_committed` consumer into the batches of a
+//! mirror partition. Pure; the mirror's fetcher threads own the cursors.
+//!
+//! Records keep their offsets and bytes. A batch loses its producer and its transaction, because both clusters
+//! count producer ids from 0. Aborted records, control batches and gaps become empty batches
+//! ([`removed`]).
+//!
+//! Invariants: the converted batches continue the mirror's log without a gap. Anything that contradicts the
+//! records copied so far is an error, and is never skipped.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+
+use super::{BatchError, BatchInfo, HEADER_BYTES, LENGTH_PREFIX_BYTES};
+use super::{batches, check_crc, remove_producer, removed};
+use crate::compress::DecompressCaps;
+use crate::records::Records;
+use crate::types::{KafkaOffset, LeaderEpoch};
+
+/// Maximum number of offsets of one empty batch.
+const EMPTY_OFFSETS_MAX: i64 = 1 << 30;
+
+/// The highest offset at which a gap may end. Skipping to it takes 4,096 empty batches.
+pub const GAP_END_MAX: i64 = 1 << 42;
+
+/// Maximum size of a batch, which is the highest `max.message.bytes`.
+const BATCH_BYTES_MAX: usize = 100 << 20;
+
+/// The key of an abort marker: version 0, type 0.
+const ABORT_KEY: [u8; 4] = [0; 4];
+
+/// The reason why a partition cannot be mirrored further.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum MirrorError {
+    #[error("the source's batch at offset {offset} is invalid: {cause}")]
+    Invalid { offset: KafkaOffset, cause: BatchError },
+    #[error("the source's batch at offset {0} is larger than 100 MiB")]
+    TooLarge(KafkaOffset),
+    #[error("the source's batch at offset {base} overlaps the records before offset {end}")]
+    Overlap { base: KafkaOffset, end: KafkaOffset },
+    #[error("the source's batch at offset {base} is beyond its high watermark {high_watermark}")]
+    BeyondEnd { base: KafkaOffset, high_watermark: KafkaOffset },
+    #[error("the source continues at offset {0}, but a mirror cannot skip to an offset above 2^42")]
+    TooFar(KafkaOffset),
+    #[error("the source's records at offset {0} differ from those that were copied earlier")]
+    Diverged(KafkaOffset),
+}
+
+/// Identifies a batch that the mirror has, to check that the source still has the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    base: KafkaOffset,
+    next: KafkaOffset,
+    record_count: i32,
+    records_crc: u32,
+}
+
+impl Fingerprint {
+    /// Returns the fingerprint of a complete batch.
+    #[must_use]
+    pub fn of(info: &BatchInfo, batch: &[u8]) -> Self {
+        let records_crc = crc32c::crc32c(&batch[HEADER_BYTES..]);
+        Self {
+            base: info.base_offset,
+            next: info.next_offset(),
+            record_count: info.record_count,
+            records_crc,
+        }
+    }
+
+    /// Compaction keeps a batch's range of offsets, but may remove some of its records.
+    fn agrees_with(&self, other: &Self) -> bool {
+        (self.base, self.next) == (other.base, other.next)
+            && (self.record_count != other.record_count || self.records_crc == other.records_crc)
+    }
+}
+
+/// One partition of a Fetch response from the source.
+#[derive(Clone, Debug, Default)]
+pub struct Fetched<'a> {
+    /// The batches. The last one may be incomplete.
+    pub records: &'a [u8],
+    /// The first offset and the producer id of each aborted transaction, in any order.
+    pub aborted: Vec<(KafkaOffset, i64)>,
+    /// The source's high watermark.
+    pub high_watermark: KafkaOffset,
+}
+
+/// The position of a mirror partition in its source.
+#[derive(Clone, Debug)]
+pub struct Cursor {
+    /// The end of the mirror's log, including all batches that were converted.
+    end: KafkaOffset,
+    fetch_offset: KafkaOffset,
+    /// The source's epoch of the batch before `fetch_offset`.
+    epoch: LeaderEpoch,
+    /// The offset below which the source's records are gone or not wanted.
+    start: KafkaOffset,
+    expected: Option<Fingerprint>,
+}
+
+impl Cursor {
+    /// Creates the cursor of a log that ends at `end`. The batch `last` is fetched again and compared.
+    #[must_use]
+    pub fn new(end: KafkaOffset, last: Option<Fingerprint>) -> Self {
+        let fetch_offset = last.map_or(end, |last| last.base);
+        Self { end, fetch_offset, epoch: LeaderEpoch::UNKNOWN, start: KafkaOffset(0), expected: last }
+    }
+
+    /// Returns the offset that follows the converted batches.
+    #[must_use]
+    pub fn end(&self) -> KafkaOffset {
+        self.end
+    }
+
+    /// Returns the offset to fetch next, and the source's epoch of the batch before it.
+    #[must_use]
+    pub fn next_fetch(&self) -> (KafkaOffset, LeaderEpoch) {
+        (self.fetch_offset, self.epoch)
+    }
+
+    /// Continues at `start` or later. Returns the number of offsets that are skipped without having been
+    /// copied.
+    pub fn skip_to(&mut self, start: KafkaOffset) -> i64 {
+        let skipped = start.0.saturating_sub(self.end.max(self.start).0).max(0);
+        self.start = self.start.max(start);
+        if start > self.fetch_offset {
+            (self.fetch_offset, self.epoch) = (start, LeaderEpoch::UNKNOWN);
+        }
+        skipped
+    }
+
+    /// Appends to `out` the batches that continue the mirror's log. Their leader epochs are not set yet.
+    ///
+    /// # Errors
+    /// If the response is invalid or contradicts the mirror's log. `out` then has the batches before the defect.
+    pub fn convert(&mut self, fetched: Fetched<'_>, out: &mut Vec<BytesMut>) -> Result<(), MirrorError> {
+        let mut aborts = Aborts::new(fetched.aborted);
+        let (mut all, mut previous_end) = (batches(fetched.records), KafkaOffset(0));
+        for found in all.by_ref() {
+            let (info, batch) =
+                found.map_err(|cause| MirrorError::Invalid { offset: self.fetch_offset, cause })?;
+            check(&info, batch)?;
+            if info.base_offset < previous_end {
+                return Err(MirrorError::Overlap { base: info.base_offset, end: previous_end });
+            }
+            // The checksum does not cover the base offset.
+            if info.next_offset() > self.end && info.base_offset >= fetched.high_watermark {
+                let (base, high_watermark) = (info.base_offset, fetched.high_watermark);
+                return Err(MirrorError::BeyondEnd { base, high_watermark });
+            }
+            previous_end = info.next_offset();
+            let is_copied = aborts.is_visible(&info, batch);
+            self.compare(&info, batch, is_copied)?;
+            if is_copied && info.next_offset() > self.end {
+                self.copy(&info, batch, out)?;
+            }
+            if info.next_offset() > self.fetch_offset {
+                (self.fetch_offset, self.epoch) = (info.next_offset(), info.leader_epoch);
+            }
+        }
+        let announced = all.rest().get(LENGTH_PREFIX_BYTES - 4..).and_then(<[u8]>::first_chunk);
+        if announced.is_some_and(|length| u32::from_be_bytes(*length) as usize > BATCH_BYTES_MAX) {
+            return Err(MirrorError::TooLarge(self.fetch_offset));
+        }
+        // A log start may be within a batch, so it is a boundary only if the source has no records.
+        let is_empty = self.start >= fetched.high_watermark;
+        self.fill_to(if is_empty { previous_end.max(self.start) } else { previous_end }, out)
+    }
+
+    fn compare(&mut self, info: &BatchInfo, batch: &[u8], is_copied: bool) -> Result<(), MirrorError> {
+        let Some(expected) = self.expected.take_if(|expected| info.next_offset() > expected.base) else {
+            return Ok(());
+        };
+        let is_removed = info.base_offset >= expected.next || info.is_without_records();
+        match is_removed || (is_copied && expected.agrees_with(&Fingerprint::of(info, batch))) {
+            true => Ok(()),
+            false => Err(MirrorError::Diverged(expected.base)),
+        }
+    }
+
+    fn copy(&mut self, info: &BatchInfo, batch: &[u8], out: &mut Vec<BytesMut>) -> Result<(), MirrorError> {
+        if info.base_offset < self.end {
+            return Err(MirrorError::Overlap { base: info.base_offset, end: self.end });
+        }
+        self.fill_to(info.base_offset, out)?;
+        // Copied, because a batch in the log's tail must not keep the whole response in memory.
+        let mut copy = BytesMut::from(batch);
+        if info.has_producer_id() || info.is_transactional() {
+            remove_producer(&mut copy);
+        }
+        out.push(copy);
+        self.end = info.next_offset();
+        Ok(())
+    }
+
+    fn fill_to(&mut self, offset: KafkaOffset, out: &mut Vec<BytesMut>) -> Result<(), MirrorError> {
+        if offset > self.end && offset.0 > GAP_END_MAX {
+            return Err(MirrorError::TooFar(offset));
+        }
+        while self.end < offset {
+            let next = offset.min(self.end.plus(EMPTY_OFFSETS_MAX));
+            out.push(removed::in_place_of(self.end, next, LeaderEpoch::UNKNOWN).into());
+            self.end = next;
+        }
+        Ok(())
+    }
+}
+
+fn check(info: &BatchInfo, batch: &[u8]) -> Result<(), MirrorError> {
+    let invalid = |cause| MirrorError::Invalid { offset: info.base_offset, cause };
+    if batch.len() > BATCH_BYTES_MAX {
+        return Err(MirrorError::TooLarge(info.base_offset));
+    }
+    check_crc(batch).map_err(invalid)?;
+    info.compression().map_err(invalid)?;
+    if i64::from(info.record_count) > i64::from(info.last_offset_delta) + 1 {
+        let why = "it may not exceed the number of offsets";
+        return Err(invalid(BatchError::field("record count", info.record_count.into(), why)));
+    }
+    Ok(())
+}
+
+/// Tracks which producers are within an aborted transaction, as Kafka's consumer does.
+struct Aborts {
+    /// The transactions that have not begun yet, the earliest last.
+    ahead: Vec<(KafkaOffset, i64)>,
+    producers: BTreeSet<i64>,
+}
+
+impl Aborts {
+    fn new(mut ahead: Vec<(KafkaOffset, i64)>) -> Self {
+        ahead.sort_unstable_by(|one, other| other.cmp(one));
+        Self { ahead, producers: BTreeSet::new() }
+    }
+
+    /// Returns whether a consumer gets records from the next batch of the response.
+    fn is_visible(&mut self, info: &BatchInfo, batch: &[u8]) -> bool {
+        while let Some((_, producer)) = self.ahead.pop_if(|(first, _)| *first <= info.last_offset()) {
+            self.producers.insert(producer);
+        }
+        if !info.is_control() {
+            let is_aborted = info.is_transactional() && self.producers.contains(&info.producer_id);
+            return !is_aborted && !info.is_without_records();
+        }
+        if self.producers.contains(&info.producer_id) && is_abort_marker(batch) {
+            self.producers.remove(&info.producer_id);
+        }
+        false
+    }
+}
+
+/// Compares the whole key, because other brokers send control batches of their own whose keys begin alike.
+fn is_abort_marker(batch: &[u8]) -> bool {
+    let is_abort = |records: Records<'_>| {
+        records.iter().next().is_some_and(|record| record.is_ok_and(|record| record.key == Some(&ABORT_KEY)))
+    };
+    Records::open(batch, &DecompressCaps::default()).is_ok_and(is_abort)
+}
+
+#[cfg(test)]
+mod tests;
