@@ -102,3 +102,24 @@ fn every_client_reads_a_tiered_topic_from_its_first_offset() {
     store::wait_until_remote(&mut connection, TOPIC, 0);
     read_with_every_client(&broker);
 }
+
+/// A mirror has an empty batch for each gap, also at the end of its log and without `cleanup.policy=compact`.
+#[test]
+#[ignore = "needs Java, Python, Go and Node: run tests/run-ignored"]
+fn every_client_reads_a_mirror_to_its_end() {
+    let _machine = lock::machine_shared();
+    let source = Broker::start("mirrored-clients");
+    create(&mut source.connect(), TOPIC, 1, &[]);
+    let mut aborted = chronik_tests::transactions::Writer::start(&source, "aborted");
+    for (key, value) in
+        (0..10).map(|number| (format!("key-{number}"), "newest")).chain([("last".to_owned(), "record")])
+    {
+        produce(&mut source.connect(), &key, value, now_ms());
+        eventually("a transaction begins", Duration::from_secs(20), || aborted.write(TOPIC, "aborted") == 0);
+        assert_eq!(aborted.end(false), 0);
+    }
+    let mirror = super::mirror_topics::mirror_of("mirror-clients", &source.address(), Options::default());
+    super::mirror_topics::succeeds(&mirror.address(), "start old --topic .*");
+    super::mirror_topics::succeeds(&mirror.address(), "status --wait");
+    read_with_every_client(&mirror);
+}

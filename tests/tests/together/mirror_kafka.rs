@@ -1,0 +1,120 @@
+//! Moves a real Apache Kafka under load to three chronik nodes, with the commands of the page "Moving from Kafka"
+//! as they are written.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::documents::Page;
+use chronik_tests::process::eventually;
+use chronik_tests::program::{java_class, run};
+use chronik_tests::reference::ReferenceKafka;
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::{lock, paths};
+
+use super::backup::Machine;
+use super::mirror_topics::{TIMEOUT, server};
+
+const PAGE: &str = "core/docs/moving-from-kafka.md";
+
+/// Returns a topic's committed records with everything that kcat can print, in a defined order.
+fn printed(bootstrap: &str, topic: &str, from: &str) -> BTreeSet<String> {
+    let mut kcat = Command::new("kcat");
+    kcat.args(["-b", bootstrap, "-X", "isolation.level=read_committed", "-CeqZ", "-o", from, "-t", topic]);
+    let output = kcat.args(["-f", "%p %o %T %k %s %h\n"]).output().expect("kcat starts");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
+}
+
+#[test]
+#[ignore = "needs Java and kcat: run tests/run-ignored"]
+fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
+    if !Toolchain::Java.ready() || !Toolchain::Kcat.ready() {
+        return;
+    }
+    let _machine = lock::machine_shared();
+    let quick = [("log.cleaner.backoff.ms", "200"), ("group.initial.rebalance.delay.ms", "0")];
+    let few = [("offsets.topic.num.partitions", "3"), ("transaction.state.log.num.partitions", "3")];
+    let kafka = ReferenceKafka::start(&[quick, few].concat());
+    let (page, machine, there) = (Page::at(PAGE), Machine(paths::scratch("moving")), kafka.address());
+    let [import, copy, switch, stop, _] = &page.commands()[..] else { panic!("{:?}", page.commands()) };
+    let path = |line: &String| line.replace("chronik-server", "target/release/chronik-server");
+    std::fs::copy(
+        kafka.data_dir().with_file_name("server.properties"),
+        machine.0.path().join("server.properties"),
+    )
+    .unwrap();
+    assert!(machine.run(&path(&import[0])).contains("wrote node.toml; start the node with"));
+    let refusal = machine
+        .try_run(&format!("target/release/chronik-server start --data-dir {}", kafka.data_dir().display()));
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("is a log directory of Apache Kafka"));
+
+    let mut cluster = Cluster::prepare(
+        "moving",
+        few.iter().fold(Options::default(), |all, (name, value)| all.kafka(name, value)),
+    );
+    for id in 1..=3 {
+        std::fs::write(cluster.directory().join(format!("node{id}/old.properties")), "").unwrap();
+        cluster.set_more(id, &page.blocks("toml")[0].replace("kafka1:9093,kafka2:9093", &there));
+    }
+    cluster.start_all();
+    let here = cluster.bootstrap();
+    let follow = |lines: &[String]| {
+        lines.iter().map(|line| machine.run(&format!("{} -b {here}", path(line)))).collect::<String>()
+    };
+
+    let (started, killed) = (machine.0.path().join("started"), machine.0.path().join("killed"));
+    let before = std::thread::scope(|scope| {
+        let load = scope
+            .spawn(|| run("before", java_class("Moving").args(["before", &there]).args([&started, &killed])));
+        eventually("the applications run", 3 * TIMEOUT, || started.exists() || load.is_finished());
+        follow(copy);
+        let leader = cluster.leader("orders", 0);
+        cluster.kill(leader);
+        std::fs::write(&killed, "").unwrap();
+        let read = load.join().expect("the applications end");
+        cluster.restart(leader);
+        read
+    });
+    let switched = follow(switch);
+    assert!(switched.contains("no difference in"), "{switched}");
+    cluster.wait_healthy(FORM_TIMEOUT);
+    for topic in ["orders", "payments", "stamped"] {
+        let all = printed(&there, topic, "beginning");
+        let time = all.iter().nth(all.len() / 2).and_then(|line| line.split(' ').nth(2)).expect("a record");
+        assert!(all == printed(&here, topic, "beginning"), "{topic} differs");
+        assert!(
+            printed(&there, topic, &format!("s@{time}")) == printed(&here, topic, &format!("s@{time}")),
+            "{topic} by time"
+        );
+    }
+    assert_eq!(server(&here, "topic describe table").1.matches("cleanup.policy=compact").count(), 1);
+    let sent = before.lines().find_map(|line| line.strip_prefix("sent ")).expect("the counts");
+    run("after", java_class("Moving").args(["after", &here]).args(sent.split(' ')));
+    follow(stop);
+}
+
+#[test]
+#[ignore = "needs Java: run tests/run-ignored"]
+fn a_jks_store_is_converted_as_the_page_shows() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let machine = Machine(paths::scratch("jks"));
+    let password = "export STORE_PASSWORD=changeit";
+    let store = "-storetype JKS -storepass changeit -alias node -noprompt";
+    machine.run(&format!(
+        "keytool -genkeypair -keyalg EC -dname CN=localhost -ext san=dns:localhost -keypass changeit -keystore keystore.jks {store}\n\
+         keytool -exportcert -file node.der -keystore keystore.jks {store}\n\
+         keytool -importcert -file node.der -keystore truststore.jks {store}"
+    ));
+    machine.run(&format!("{password}\n{}", Page::at(PAGE).commands().last().expect("a block").join("\n")));
+    let [certificate, key, trusted] =
+        ["node.pem", "node.key", "ca.pem"].map(|name| machine.0.path().join(name));
+    let tables = format!(
+        "[tls]\ncertificate = {certificate:?}\nkey = {key:?}\ntrusted = {trusted:?}\n\
+         [listeners.SSL]\nbind = \"127.0.0.1:0\"\nsecurity_protocol = \"SSL\"\n"
+    );
+    let options = chronik_tests::broker::Options { tables, ..Default::default() };
+    assert!(chronik_tests::broker::Broker::start_with("jks", options).log().contains("SSL://127.0.0.1"));
+}

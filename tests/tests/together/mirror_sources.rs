@@ -1,0 +1,288 @@
+//! Mirrors from sources that are secured or that misbehave. The misbehaving one is a script on loopback.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use chronik_tests::broker::{Broker, Options};
+use chronik_tests::process::eventually;
+use chronik_tests::records::{batch, read_from};
+use chronik_tests::secured::{self, Listener, Secured, password_in};
+use chronik_tests::store::list_offset;
+use chronik_tests::topics::text;
+use chronik_tests::{lock, paths};
+use chronik_wal::batch::assign;
+use chronik_wal::types::{KafkaOffset, LeaderEpoch};
+use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::list_offsets_response::{
+    ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
+};
+use kafka_protocol::messages::metadata_response::{
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+use kafka_protocol::messages::{
+    ApiVersionsResponse, DescribeConfigsResponse, FetchRequest, FetchResponse, ListOffsetsRequest,
+    ListOffsetsResponse, MetadataResponse, RequestHeader,
+};
+use kafka_protocol::protocol::{Decodable, Encodable};
+
+use super::mirror_topics::{TIMEOUT, fails, mirror_of, server, status_shows, succeeds, table};
+
+const FETCH: i16 = 1;
+const LIST_OFFSETS: i16 = 2;
+const METADATA: i16 = 3;
+const API_VERSIONS: i16 = 18;
+const DESCRIBE_CONFIGS: i16 = 32;
+
+/// The APIs of the scripted source, with their versions in Kafka 1.1.
+const VERSIONS: [(i16, i16); 5] =
+    [(FETCH, 7), (LIST_OFFSETS, 2), (METADATA, 5), (API_VERSIONS, 0), (DESCRIBE_CONFIGS, 1)];
+
+/// The state of a source with one topic, `t`.
+#[derive(Clone, Default)]
+struct Script {
+    partitions: i32,
+    start: i64,
+    end: i64,
+    /// The log start in Fetch responses, if it is not `start`.
+    reported_start: Option<i64>,
+    /// The records of every Fetch response below the end.
+    records: Vec<u8>,
+    /// Bytes that replace the next responses of an API, after the correlation id. Empty for silence.
+    instead: Option<(i16, Vec<u8>)>,
+    /// Whether each response announces 2 GiB.
+    is_huge: bool,
+}
+
+struct ScriptedSource {
+    port: u16,
+    script: Arc<Mutex<Script>>,
+}
+
+impl ScriptedSource {
+    fn start(script: Script) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let source =
+            Self { port: listener.local_addr().unwrap().port(), script: Arc::new(Mutex::new(script)) };
+        let (port, script) = (source.port, Arc::downgrade(&source.script));
+        std::thread::spawn(move || {
+            for (stream, script) in
+                listener.incoming().flatten().map_while(|stream| Some((stream, script.upgrade()?)))
+            {
+                std::thread::spawn(move || serve(stream, port, &script));
+            }
+        });
+        source
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Script)) {
+        change(&mut self.script.lock().unwrap());
+    }
+}
+
+fn serve(mut stream: TcpStream, port: u16, script: &Mutex<Script>) -> std::io::Result<()> {
+    loop {
+        let mut length = [0; 4];
+        stream.read_exact(&mut length)?;
+        let mut request = vec![0; u32::from_be_bytes(length) as usize];
+        stream.read_exact(&mut request)?;
+        let (mut request, script) = (Bytes::from(request), script.lock().unwrap().clone());
+        let header = RequestHeader::decode(&mut request, 1).unwrap();
+        let mut response = BytesMut::new();
+        response.put_i32(header.correlation_id);
+        match &script.instead {
+            Some((api, bytes)) if *api == header.request_api_key && bytes.is_empty() => continue,
+            Some((api, bytes)) if *api == header.request_api_key => response.put_slice(bytes),
+            _ => respond(&script, port, &header, &mut request, &mut response).unwrap(),
+        }
+        let length = if script.is_huge { i32::MAX } else { i32::try_from(response.len()).unwrap() };
+        stream.write_all(&[&length.to_be_bytes(), &response[..]].concat())?;
+    }
+}
+
+fn respond(
+    script: &Script,
+    port: u16,
+    header: &RequestHeader,
+    request: &mut Bytes,
+    out: &mut BytesMut,
+) -> anyhow::Result<()> {
+    let version = header.request_api_version;
+    match header.request_api_key {
+        API_VERSIONS => {
+            let apis =
+                VERSIONS.map(|(key, max)| ApiVersion::default().with_api_key(key).with_max_version(max));
+            ApiVersionsResponse::default().with_api_keys(apis.to_vec()).encode(out, version)
+        }
+        METADATA => {
+            let broker =
+                MetadataResponseBroker::default().with_host(text("127.0.0.1")).with_port(port.into());
+            let partitions = (0..script.partitions)
+                .map(|index| MetadataResponsePartition::default().with_partition_index(index));
+            let topic = MetadataResponseTopic::default()
+                .with_name(Some(text("t").into()))
+                .with_partitions(partitions.collect());
+            let response = MetadataResponse::default().with_cluster_id(Some(text("scripted")));
+            response.with_brokers(vec![broker]).with_topics(vec![topic]).encode(out, version)
+        }
+        DESCRIBE_CONFIGS => {
+            let result = DescribeConfigsResult::default().with_resource_name(text("t"));
+            DescribeConfigsResponse::default().with_results(vec![result]).encode(out, version)
+        }
+        LIST_OFFSETS => {
+            let is_start =
+                ListOffsetsRequest::decode(request, version)?.topics[0].partitions[0].timestamp == -2;
+            let row = ListOffsetsPartitionResponse::default().with_offset(if is_start {
+                script.start
+            } else {
+                script.end
+            });
+            let topic =
+                ListOffsetsTopicResponse::default().with_name(text("t").into()).with_partitions(vec![row]);
+            ListOffsetsResponse::default().with_topics(vec![topic]).encode(out, version)
+        }
+        FETCH => {
+            let offset = FetchRequest::decode(request, version)?.topics[0].partitions[0].fetch_offset;
+            std::thread::sleep(Duration::from_millis(20));
+            let row = PartitionData::default()
+                .with_error_code(i16::from(offset < script.start || offset > script.end))
+                .with_log_start_offset(script.reported_start.unwrap_or(script.start))
+                .with_high_watermark(script.end)
+                .with_last_stable_offset(script.end)
+                .with_records((offset < script.end).then(|| script.records.clone().into()));
+            let topic =
+                FetchableTopicResponse::default().with_topic(text("t").into()).with_partitions(vec![row]);
+            FetchResponse::default().with_responses(vec![topic]).encode(out, version)
+        }
+        other => anyhow::bail!("a mirror only reads, but sent a request with the API key {other}"),
+    }
+}
+
+fn batch_at(offset: i64, value: &str) -> Vec<u8> {
+    let mut batch = batch(&[value]);
+    assign(&mut batch, KafkaOffset(offset), LeaderEpoch(57));
+    batch.to_vec()
+}
+
+#[test]
+fn a_misbehaving_source_ends_neither_the_node_nor_the_mirror_s_records() {
+    const START: i64 = 5_000_000_000;
+    let _machine = lock::machine_shared();
+    let source = ScriptedSource::start(Script {
+        partitions: 100_000,
+        start: START,
+        end: START + 1,
+        ..Script::default()
+    });
+    let mut mirror = mirror_of("scripted", &format!("127.0.0.1:{}", source.port), Options::default());
+    let here = &mirror.address();
+    fails(here, "start old --topic t", "it has more than 10000 partitions");
+    let incomplete = &batch_at(START + 1, "second")[..65];
+    source.change(|script| {
+        (script.partitions, script.records) = (1, [&batch_at(START, "first"), incomplete].concat())
+    });
+    succeeds(here, "start old --topic t");
+    succeeds(here, "status --wait");
+    eventually("the log start follows", TIMEOUT, || {
+        list_offset(&mut mirror.connect(), "t", 0, -2).1 == START
+    });
+
+    // Invalid responses are tried again.
+    source.change(|script| script.is_huge = true);
+    status_shows(here, "the response has an invalid length");
+    let many = [[0; 4], i32::MAX.to_be_bytes()].concat();
+    source.change(|script| (script.is_huge, script.instead) = (false, Some((METADATA, many.clone()))));
+    status_shows(here, "the response is invalid: field Brokers");
+    source.change(|script| script.instead = Some((FETCH, [&[0; 6][..], &many].concat())));
+    status_shows(here, "bytes are needed");
+
+    source.change(|script| (script.instead, script.reported_start) = (None, Some(START + 900)));
+    status_shows(here, "the source reports the log start 5000000900 beyond its end");
+    source.change(|script| script.reported_start = None);
+
+    // An invalid batch fails the topic, after the valid ones are copied.
+    let mut corrupt = batch_at(START + 2, "third");
+    corrupt[70] ^= 1;
+    let valid = [batch_at(START, "first"), batch_at(START + 1, "second")].concat();
+    source.change(|script| {
+        (script.instead, script.end, script.records) = (None, START + 3, [&valid[..], &corrupt].concat())
+    });
+    status_shows(here, "the source's batch at offset 5000000002 is invalid");
+    source.change(|script| script.records = [valid.clone(), batch_at(START + 900, "misplaced")].concat());
+    succeeds(here, "resume t");
+    status_shows(here, "is beyond its high watermark 5000000003");
+    source.change(|script| {
+        (script.end, script.records) = (i64::MAX, [valid.clone(), batch_at(i64::MAX - 5, "far")].concat())
+    });
+    succeeds(here, "resume t");
+    status_shows(here, "cannot skip to an offset above 2^42");
+    source.change(|script| (script.end, script.records) = (START + 1, batch_at(START, "first")));
+    succeeds(here, "resume t");
+    status_shows(here, "the source ends at offset 5000000001, but the mirror has records up to 5000000002");
+
+    // A source that stays silent delays neither a shutdown nor a restart.
+    source.change(|script| {
+        (script.end, script.records, script.instead) = (START + 2, valid, Some((FETCH, Vec::new())))
+    });
+    succeeds(here, "resume t");
+    fails(here, "status --wait --timeout 1", "topic t has not caught up");
+    mirror.stop_cleanly();
+    mirror.restart();
+    let read = read_from(&mut mirror.connect(), "t", 0, START).unwrap();
+    assert_eq!(read.into_iter().map(|record| record.value).collect::<Vec<_>>(), [&b"first"[..], b"second"]);
+}
+
+#[test]
+fn a_secured_source_is_mirrored_as_far_as_its_acls_allow() {
+    let _machine = lock::machine_shared();
+    let source = Secured::start("secured-source", &secured::Options::nodes(1));
+    let directory = paths::scratch("secured-mirror");
+    let properties = directory.path().join("old.properties");
+    source.done(&format!("user add mirror --generate --write-config {}", properties.display()));
+    for rule in ["Read --topic open", "DescribeConfigs --topic *", "Describe --topic *", "Describe --cluster"]
+    {
+        source.done(&format!("acl add --allow-principal User:mirror --operation {rule}"));
+    }
+    std::fs::write(directory.path().join("records"), "one\ntwo\n").unwrap();
+    for topic in ["open", "closed"] {
+        source.done(&format!("topic create {topic} --partitions 1"));
+        source.done(&format!("produce {topic} --file {}", directory.path().join("records").display()));
+    }
+    let (right, password) = (std::fs::read_to_string(&properties).unwrap(), password_in(&properties));
+    std::fs::write(&properties, right.replace(&password, "a-wrong-password")).unwrap();
+    let tables = format!(
+        "{}command_config = {properties:?}\n[authorization]\nsuper_users = [\"User:ANONYMOUS\"]\n",
+        table(&source.bootstrap(Listener::Clients))
+    );
+    let mut mirror = Broker::start_with("secured-mirror", Options { tables, ..Options::default() });
+    let here = &mirror.address();
+    fails(here, "check old", "password");
+    std::fs::write(&properties, right).unwrap();
+    mirror.process().signal(libc::SIGHUP);
+    eventually("the password is accepted", TIMEOUT, || {
+        server(here, "mirror check old").1.contains("not copied: user mirror")
+    });
+    fails(
+        here,
+        "start old --topic .* --acls",
+        "topic closed cannot be mirrored: the source's ACLs do not allow READ",
+    );
+    succeeds(here, "status open --wait");
+    status_shows(here, "TOPIC_AUTHORIZATION_FAILED");
+    assert!(succeeds(here, "verify open").ends_with("no difference in 2 records\n"));
+
+    // Only the ACLs that the mirror has created are deleted with the source's.
+    let acls = || server(here, "acl list").1;
+    eventually("the ACLs are copied", TIMEOUT, || acls().matches("User:mirror").count() == 4);
+    assert_eq!(server(here, "acl add --allow-principal User:own --operation Read --topic open").0, 0);
+    source.done("acl delete --allow-principal User:mirror --operation Describe --topic *");
+    succeeds(here, "promote open");
+    eventually("an ACL is deleted", TIMEOUT, || acls().matches("User:mirror").count() == 3);
+    assert!(acls().contains("User:own"));
+    let shown = [mirror.log(), succeeds(here, "status --json")].concat();
+    assert!(!shown.contains(&password) && !shown.contains("a-wrong-password"));
+}

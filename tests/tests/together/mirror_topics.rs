@@ -1,0 +1,457 @@
+//! Mirrors topics from one chronik cluster to another, through kills, a partition of the network, a promotion and
+//! a failover.
+
+use std::process::Command;
+use std::time::Duration;
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::{self, Broker, server_binary};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::process::eventually;
+use chronik_tests::records::{batch, idempotent_batch, now_ms};
+use chronik_tests::store::{TIERED, list_offset, wait_until_remote};
+use chronik_tests::topics::{alter, alter_code, create, delete, delete_records, try_delete_records};
+use chronik_tests::transactions::{Writer, position};
+use chronik_tests::wire::Connection;
+use chronik_tests::{http, lock, paths, stored};
+use chronik_wal::batch::batches;
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::records::{BatchBuilder, Record, Records};
+use serde_json::Value;
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) fn table(source: &str) -> String {
+    format!("[mirrors.old]\nbootstrap = {source:?}\n")
+}
+
+/// Starts one node that has `source` in its node file.
+pub(super) fn mirror_of(name: &str, source: &str, options: broker::Options) -> Broker {
+    Broker::start_with(name, broker::Options { tables: table(source), ..options })
+}
+
+/// Runs a command of `chronik-server`. Returns its exit code and all its output.
+pub(super) fn server(bootstrap: &str, arguments: &str) -> (i32, String) {
+    let output = Command::new(server_binary())
+        .args(arguments.split(' '))
+        .args(["-b", bootstrap])
+        .output()
+        .expect("it starts");
+    (
+        output.status.code().expect("an exit code"),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    )
+}
+
+#[track_caller]
+pub(super) fn succeeds(bootstrap: &str, arguments: &str) -> String {
+    let (code, text) = server(bootstrap, &format!("mirror --timeout 60 {arguments}"));
+    assert_eq!(code, 0, "mirror {arguments}: {text}");
+    text
+}
+
+#[track_caller]
+pub(super) fn fails(bootstrap: &str, arguments: &str, with: &str) {
+    let (code, text) = server(bootstrap, &format!("mirror {arguments}"));
+    assert!(code == 1 && text.contains(with), "mirror {arguments}: {code}: {text}");
+}
+
+/// Waits until `mirror status` contains a text.
+#[track_caller]
+pub(super) fn status_shows(bootstrap: &str, wanted: &str) {
+    let begun = std::time::Instant::now();
+    while let (_, text) = server(bootstrap, "mirror status")
+        && !text.contains(wanted)
+    {
+        assert!(begun.elapsed() < TIMEOUT, "the status lacks {wanted:?}:\n{text}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn produce(connection: &mut Connection, topic: &str, partition: i32, values: &[&str]) {
+    eventually("the records are accepted", TIMEOUT, || {
+        connection.produce(topic, partition, batch(values)).expect("a response").error == ErrorCode::None
+    });
+}
+
+/// Reads partition 0 to its end, across gaps.
+fn records(connection: &mut Connection, topic: &str, mut offset: i64) -> Vec<(i64, String)> {
+    let mut found = Vec::new();
+    eventually("the partition is read", TIMEOUT, || {
+        let response = connection.fetch(topic, 0, offset, 0).expect("a response");
+        for (info, batch) in batches(&response.records.concat()).flatten() {
+            let records = Records::open(batch, &DecompressCaps::default()).expect("a valid batch");
+            let text = |record: Record<'_>| {
+                (record.offset.0, String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned())
+            };
+            found.extend(records.iter().flatten().map(text).filter(|(at, _)| *at >= offset));
+            offset = info.next_offset().0;
+        }
+        response.error == ErrorCode::None && offset >= response.high_watermark
+    });
+    found
+}
+
+fn three_nodes(name: &str, source: &Broker, options: Options) -> Cluster {
+    let mut cluster = Cluster::prepare(name, options.kafka("offsets.topic.num.partitions", "3"));
+    (1..=3).for_each(|id| cluster.set_more(id, &table(&source.address())));
+    cluster.start_all();
+    cluster
+}
+
+fn committed(bootstrap: &str, group: &str) -> Vec<i64> {
+    let (_, text) = server(bootstrap, &format!("group describe {group} --json"));
+    let offsets = text.split("\"committed\": ").skip(1);
+    offsets.filter_map(|rest| rest.split([',', '\n']).next()?.parse().ok()).collect()
+}
+
+#[test]
+fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
+    let _machine = lock::machine_shared();
+    let source = Broker::start("move-source");
+    let there = &mut source.connect();
+    create(there, "orders", 3, &[("retention.ms", "123456789"), ("segment.ms", "999999")]);
+    create(there, "payments", 1, &[]);
+    create(there, "other", 1, &[]);
+    let first_id = there.init_producer_id();
+    produce(there, "orders", 0, &["a"]);
+    there.produce("orders", 0, idempotent_batch(first_id, 0, 0, &["b", "c"])).expect("a response");
+    let mut writer = Writer::start(&source, "pay");
+    for (value, commits) in [("kept", Some(true)), ("aborted", Some(false)), ("open", None)] {
+        eventually("the transaction begins", TIMEOUT, || writer.write("payments", value) == 0);
+        assert_eq!(commits.map_or(0, |commits| writer.end(commits)), 0);
+    }
+    for group in ["waits", "moved-early"] {
+        assert_eq!(server(&source.address(), &format!("group reset {group} --topic orders --to 2")).0, 0);
+    }
+
+    let mut cluster = three_nodes("move", &source, Options::default());
+    let here = &cluster.bootstrap();
+    let checked = succeeds(here, "check old");
+    assert!(
+        checked.contains("segment.ms=999999") && checked.contains("groups: moved-early, waits"),
+        "{checked}"
+    );
+    assert!(
+        succeeds(here, "start old --topic orders.* --topic payments --group .*")
+            .contains("mirroring 2 topics")
+    );
+    status_shows(here, "a transaction is open at the source at offset 4");
+    assert!(cluster.command("topic describe orders").contains("retention.ms=123456789"));
+
+    // Clients cannot change a mirror, or take the name of a future one.
+    let leader = cluster.leader("payments", 0);
+    let leader = &mut cluster.connect(leader);
+    assert_eq!(records(leader, "payments", 0), [(0, "kept".to_owned())]);
+    let refusal = leader.produce("payments", 0, batch(&["x"])).expect("a response");
+    assert!(refusal.error == ErrorCode::PolicyViolation && format!("{refusal:?}").contains("mirror promote"));
+    assert_eq!(try_delete_records(leader, "payments", 1).0, ErrorCode::PolicyViolation.code());
+    assert!(server(here, "topic alter payments --partitions 2").1.contains("POLICY_VIOLATION"));
+    assert_eq!(
+        leader.metadata("orders-2", true).expect("a response").topics[0].error,
+        ErrorCode::UnknownTopicOrPartition
+    );
+    assert!(!cluster.command("topic list").contains("other"));
+
+    // A group that has committed here is left alone, also after its coordinator has restarted.
+    eventually("the offsets are copied", TIMEOUT, || committed(here, "moved-early") == [2, 0, 0]);
+    cluster.command("group reset moved-early --topic orders --to 3");
+    for round in 0..3 {
+        (0..30).for_each(|number| produce(there, "orders", number % 3, &["under load"]));
+        cluster.kill(round + 1);
+        (0..30).for_each(|number| produce(there, "orders", number % 3, &["one node down"]));
+        succeeds(here, "status orders --wait");
+        cluster.restart(round + 1);
+        cluster.wait_in_sync("orders", FORM_TIMEOUT);
+    }
+    assert_eq!(server(&source.address(), "topic alter orders --partitions 4").0, 0);
+    produce(there, "orders", 3, &["new partition"]);
+    for group in ["waits", "moved-early"] {
+        assert_eq!(server(&source.address(), &format!("group reset {group} --topic orders --to 1")).0, 0);
+    }
+    fails(here, "promote --all --timeout 2", "nothing was promoted");
+    assert_eq!(writer.end(true), 0);
+    let promoted = succeeds(here, "promote --all");
+    assert!(
+        promoted.contains("promoted 2 topics") && promoted.contains("\"moved-early\" has already run here")
+    );
+    assert!(succeeds(here, "verify --all").ends_with("no difference in 186 records\n"));
+    assert_eq!((committed(here, "waits"), committed(here, "moved-early")), (vec![1; 4], vec![3, 0, 0]));
+
+    // A new producer draws the id that the source's producer had.
+    let leader = cluster.leader("orders", 0);
+    let leader = &mut cluster.connect(leader);
+    let written =
+        leader.produce("orders", 0, idempotent_batch(first_id, 0, 0, &["d", "e"])).expect("a response");
+    assert_eq!((written.error, written.base_offset), (ErrorCode::None, 63));
+    produce(there, "orders", 0, &["forgotten producer"]);
+    status_shows(here, "topic orders is promoted, but its source has 1 offset beyond");
+    assert_eq!(records(leader, "orders", 63), [(63, "d".to_owned()), (64, "e".to_owned())]);
+    fails(here, "resume orders", "already promoted");
+    succeeds(here, "stop old");
+    assert_eq!(succeeds(here, "status"), "there are no mirror topics\n");
+}
+
+#[test]
+fn a_leader_that_is_cut_off_during_a_failover_appends_nothing_later() {
+    let _machine = lock::machine_shared();
+    let source = Broker::start("cut-source");
+    let there = &mut source.connect();
+    create(there, "t", 1, &[]);
+    produce(there, "t", 0, &["copied"]);
+    let mut cluster = three_nodes("cut-mirror", &source, Options::default().cuts().fixed_leaders());
+    succeeds(&cluster.bootstrap(), "start old --topic t");
+    succeeds(&cluster.bootstrap(), "status --wait");
+    let old = cluster.leader("t", 0);
+    cluster.cuts().isolate(old, &cluster.ids());
+    let other = old % 3 + 1;
+    succeeds(&cluster.address(other), "failover t");
+    produce(there, "t", 0, &["too late", "too late"]);
+    eventually("the majority accepts a client's record", TIMEOUT, || {
+        let written = |id| cluster.connect(id).produce("t", 0, batch(&["client"])).expect("a response").error;
+        [other, other % 3 + 1].into_iter().any(|id| written(id) == ErrorCode::None)
+    });
+    produce(there, "t", 0, &["at the mirror's end"]);
+    cluster.cuts().heal();
+    cluster.wait_in_sync("t", FORM_TIMEOUT);
+    cluster.command(&format!("cluster move-leader t 0 {old}"));
+    status_shows(&cluster.bootstrap(), "its source has 3 offsets beyond");
+    let values: Vec<String> =
+        records(&mut cluster.connect(old), "t", 0).into_iter().map(|(_, value)| value).collect();
+    assert_eq!(values, ["copied", "client"]);
+}
+
+#[test]
+fn a_mirror_follows_the_log_start_and_stops_at_a_source_that_has_changed() {
+    let _machine = lock::machine_shared();
+    let mut source = Broker::start("changed-source");
+    let there = &mut source.connect();
+    for topic in ["cut", "emptied", "overtaken", "latest", "recreated", "tail"] {
+        create(there, topic, 1, &[]);
+        produce(there, topic, 0, &["0", "1", "2"]);
+    }
+    delete_records(there, "cut", 2);
+    delete_records(there, "emptied", 3);
+    let mut mirror = mirror_of("changed-mirror", &source.address(), broker::Options::default());
+    let (here, local) = (&mirror.address(), &mut mirror.connect());
+    succeeds(here, "start old --topic cut|emptied|overtaken|recreated|tail");
+    succeeds(here, "start old --topic latest --from latest");
+    succeeds(here, "status --wait");
+    succeeds(here, "pause overtaken");
+    for topic in ["overtaken", "overtaken", "latest"] {
+        produce(there, topic, 0, &["x", "y"]);
+    }
+    delete_records(there, "overtaken", 5);
+    status_shows(here, "paused     4");
+    succeeds(here, "resume overtaken");
+    status_shows(here, "source old deleted 2 offsets before they were copied");
+    assert_eq!(http::metric(&mirror.admin_address(), "chronik_mirror_lost_offsets_total"), 2.0);
+    for (topic, start, end) in [("cut", 2, 3), ("emptied", 3, 3), ("overtaken", 5, 7), ("latest", 3, 5)] {
+        eventually(topic, TIMEOUT, || {
+            [-2, -1].map(|which| list_offset(local, topic, 0, which).1) == [start, end]
+        });
+    }
+    assert!(succeeds(here, "verify --all").ends_with("no difference in 11 records\n"));
+
+    delete(there, "recreated");
+    create(there, "recreated", 1, &[]);
+    produce(there, "recreated", 0, &["a", "b", "c", "d"]);
+    status_shows(here, "the topic was deleted and created again at the source");
+    fails(here, "promote recreated", "has failed");
+
+    // The source is restored from a copy, and then gets other records at the same offsets.
+    source.stop_cleanly();
+    let copy = paths::scratch("changed-copy");
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg("--sparse=always")
+        .arg(source.data_dir())
+        .arg(copy.path().join("data"))
+        .status();
+    assert!(copied.expect("cp starts").success());
+    source.restart();
+    produce(&mut source.connect(), "tail", 0, &["lost"]);
+    succeeds(here, "status tail --wait");
+    mirror.kill();
+    source.kill();
+    std::fs::remove_dir_all(source.data_dir()).unwrap();
+    std::fs::rename(copy.path().join("data"), source.data_dir()).unwrap();
+    source.restart();
+    produce(&mut source.connect(), "tail", 0, &["else"]);
+    produce(&mut source.connect(), "tail", 0, &["more"]);
+    mirror.restart();
+    status_shows(here, "the source's records at offset 3 differ");
+    fails(here, "verify tail", "the record at offset 3 differs");
+
+    source.kill();
+    std::fs::remove_dir_all(source.data_dir()).unwrap();
+    source.restart();
+    status_shows(here, "cut        old     failed");
+    assert!(
+        http::get(&mirror.admin_address(), "/health").expect("a response").1.contains("failed mirror topics")
+    );
+    source.kill();
+    assert!(succeeds(here, "failover --all").contains("promoted 6 topics"));
+    let local = &mut mirror.connect();
+    produce(local, "tail", 0, &["new"]);
+    let values: Vec<String> = records(local, "tail", 0).into_iter().map(|(_, value)| value).collect();
+    assert_eq!(values, ["0", "1", "2", "lost", "new"]);
+    assert_eq!(records(local, "recreated", 0).len(), 3);
+}
+
+#[test]
+fn mirrors_work_with_compaction_write_caching_tiered_storage_and_a_rate_limit() {
+    let _machine = lock::machine_shared();
+    let bucket = paths::scratch("mirror-bucket");
+    let compacting = || broker::Options::default().kafka("log.cleaner.backoff.ms", "100");
+    let source = Broker::start_with("features-source", compacting());
+    let there = &mut source.connect();
+    create(there, "table", 1, &[("cleanup.policy", "compact"), ("max.compaction.lag.ms", "200")]);
+    create(there, "events", 1, &[("max.message.bytes", "5000000")]);
+    let mut mirror = mirror_of(
+        "features",
+        &source.address(),
+        super::tiered_topics::with_store(compacting(), bucket.path()),
+    );
+    let (here, local) = (&mirror.address(), &mut mirror.connect());
+    succeeds(here, "start old --topic .* --rate 1MiB");
+    alter(local, "table", &[("write.caching", "true")]);
+    eventually("tiered storage is available", TIMEOUT, || alter_code(local, "events", &TIERED) == 0);
+    let begun = std::time::Instant::now();
+    produce(there, "events", 0, &[&"large".repeat(600_000)]);
+    produce(there, "events", 0, &["small"]);
+    eventually("both records are copied", TIMEOUT, || list_offset(local, "events", 0, -1).1 == 2);
+    assert!(begun.elapsed() > Duration::from_secs(2), "3 MB take three seconds");
+    succeeds(here, "start old --rate 0");
+    let mut number = 0;
+    eventually("both sides have compacted", TIMEOUT, || {
+        let mut builder = BatchBuilder::new();
+        number += 1;
+        builder.push(now_ms(), Some(format!("{}", number % 3).as_bytes()), Some(b"v"));
+        there.produce("table", 0, builder.build().unwrap()).expect("a response");
+        let is_compacted =
+            |side: &mut Connection| records(side, "table", 0).first().is_some_and(|(offset, _)| *offset > 10);
+        is_compacted(there) && is_compacted(local)
+    });
+    wait_until_remote(local, "events", 0);
+    mirror.kill();
+    produce(there, "events", 0, &["after the restart"]);
+    mirror.restart();
+    succeeds(here, "status --wait");
+    let report: Value = serde_json::from_str(&succeeds(here, "verify --all --json")).expect("JSON");
+    assert_eq!(report["partitions"][0]["equal"], 3, "{report}");
+}
+
+#[test]
+fn a_promotion_of_all_topics_leaves_no_topic_and_no_group_behind() {
+    let _machine = lock::machine_shared();
+    let source = Broker::start("all-source");
+    let there = &mut source.connect();
+    create(there, "first", 1, &[]);
+    produce(there, "first", 0, &["a", "b"]);
+    assert_eq!(server(&source.address(), "group reset readers --topic first --to 1").0, 0);
+    let options = broker::Options::default().kafka("offsets.topic.num.partitions", "1");
+    let mirror = mirror_of("all", &source.address(), options);
+    let here = &mirror.address();
+    create(&mut mirror.connect(), "taken", 1, &[]);
+    succeeds(here, "start old --topic .* --group .*");
+    eventually("the offsets are copied", TIMEOUT, || committed(here, "readers") == [1]);
+
+    // Neither topic existed at the last search.
+    for topic in ["late", "taken"] {
+        create(there, topic, 1, &[]);
+        produce(there, topic, 0, &["c"]);
+    }
+    fails(here, "promote --all", "topic taken of old is not mirrored");
+    assert_eq!(server(here, "topic delete taken").0, 0);
+    assert_eq!(server(here, "group delete readers").0, 0);
+    assert!(succeeds(here, "promote --all").contains("promoted 3 topics"));
+    assert!(succeeds(here, "verify --all").ends_with("no difference in 4 records\n"));
+    assert_eq!(committed(here, "readers"), [1]);
+}
+
+#[test]
+fn mistakes_of_the_user_are_explained() {
+    let _machine = lock::machine_shared();
+    let source = Broker::start("mistakes-source");
+    create(&mut source.connect(), "taken", 1, &[]);
+    create(&mut source.connect(), "free", 1, &[]);
+    let mut cluster = Cluster::prepare("mistakes", Options::default());
+    let itself = format!("[mirrors.itself]\nbootstrap = {:?}\n", cluster.address(1));
+    (1..=3).for_each(|id| {
+        cluster
+            .set_more(id, &(itself.clone() + &if id < 3 { table(&source.address()) } else { String::new() }))
+    });
+    cluster.start_all();
+    let here = &cluster.bootstrap();
+    cluster.command("topic create taken");
+    fails(here, "start itself --topic .*", "this cluster itself");
+    fails(here, "check olt", "(did you mean old?)");
+    fails(here, "start old --topic .*", "[mirrors.old] is missing from the node file of node 3");
+    let file = cluster.directory().join("node3/node.toml");
+    let good = std::fs::read_to_string(&file).unwrap() + &table(&source.address());
+    for (text, is_valid) in [(good.replace("bootstrap", "botstrap"), false), (good, true)] {
+        std::fs::write(&file, text).unwrap();
+        assert!(
+            Command::new("kill")
+                .args(["-HUP", &cluster.process_id(3).to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
+        eventually("the node file is read", TIMEOUT, || match is_valid {
+            true => !server(here, "mirror check old").1.contains("is missing"),
+            false => cluster.log(3).contains("cannot reload [mirrors]"),
+        });
+    }
+    fails(here, "start old", "--topic");
+    fails(here, "start old --topic *", "'*' is not a regular expression");
+    fails(
+        here,
+        "start old --topic taken",
+        "nothing was started: topic taken cannot be mirrored: this cluster already has",
+    );
+    fails(here, "start old --topic .*", "mirroring 1 topic");
+    fails(here, "promote fre", "did you mean 'free'?");
+    fails(here, "stop old", "topic free still mirrors old");
+    assert_eq!(server(here, "mirror promote").0, 2);
+}
+
+/// The commit that introduced the formats of mirror topics.
+const FORMATS: &str = "7d4c9a5";
+
+#[test]
+#[ignore = "writes tests/fixtures"]
+fn on_demand_mirrors_are_stored_as_a_fixture() {
+    let source = Broker::start("fixture-source");
+    let there = &mut source.connect();
+    for topic in ["paused", "promoted"] {
+        create(there, topic, 1, &[("retention.ms", "-1")]);
+        produce(there, topic, 0, &["gone"]);
+        produce(there, topic, 0, &["kept"]);
+        delete_records(there, topic, 1);
+    }
+    server(&source.address(), "group reset readers --topic paused --to 2");
+    let mirror =
+        mirror_of("fixture", &source.address(), stored::options().kafka("offsets.topic.num.partitions", "1"));
+    for arguments in ["start old --topic p.* --group .*", "promote promoted", "pause paused"] {
+        succeeds(&mirror.address(), arguments);
+    }
+    stored::keep(FORMATS, mirror);
+}
+
+#[test]
+fn stored_mirrors_open_whole() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("stored-mirrors");
+    let broker = stored::open(FORMATS, directory.path());
+    let (status, local) = (succeeds(&broker.address(), "status"), &mut broker.connect());
+    assert!(
+        status.contains("paused    old     paused") && status.contains("promoted  old     promoted"),
+        "{status}"
+    );
+    assert_eq!(records(local, "paused", 1), [(1, "kept".to_owned())]);
+    assert_eq!(local.produce("paused", 0, batch(&["x"])).unwrap().error, ErrorCode::PolicyViolation);
+    produce(local, "promoted", 0, &["new"]);
+    eventually("the offsets are loaded", TIMEOUT, || position(local, "readers", "paused", false) == (0, 2));
+}
