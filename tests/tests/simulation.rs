@@ -517,6 +517,29 @@ fn planted_bugs_of_tiered_storage_are_found() {
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
 
+#[cfg(debug_assertions)]
+#[test]
+fn planted_bugs_of_mirror_topics_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    // Each bug has the seed that is known to detect it.
+    let bugs = [
+        (Bug::GapNotFilled, 1),
+        (Bug::AbortedBatchMirrored, 1),
+        (Bug::SourceProducerKept, 1),
+        (Bug::MirroredAfterPromotion, 1),
+        (Bug::MirrorOpenToClients, 1),
+        (Bug::SourceEpochKept, 1),
+        (Bug::MirrorRewindsGroup, 1),
+    ];
+    for (bug, first) in bugs {
+        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+            mirrors: true,
+            operations: 400,
+            ..RunPlan::random(seed)
+        });
+    }
+}
+
 /// Tries seeds from `first` upwards until one detects the planted bug, and panics if none does.
 #[cfg(debug_assertions)]
 #[expect(clippy::print_stderr, reason = "prints how each bug was detected")]

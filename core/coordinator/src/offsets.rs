@@ -1,6 +1,7 @@
 //! Committed offsets: OffsetCommit, OffsetFetch and OffsetDelete. See `topics` for how an offset is matched
 //! to its topic.
 
+use chronik_wal_format::planted::{Bug, is_planted};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -86,7 +87,7 @@ impl GroupCoordinator {
     /// rule 36).
     pub(super) fn commit_mirrored(&mut self, waiter: Waiter, request: &OffsetCommitRequest) {
         let name: Name = request.group_id.as_str().into();
-        let checked = match self.has_run_here(&name) {
+        let checked = match self.has_run_here(&name) && !is_planted(Bug::MirrorRewindsGroup) {
             true => Err(ResponseError::UnknownMemberId),
             false => self.check_commit(waiter, request),
         };
@@ -99,7 +100,9 @@ impl GroupCoordinator {
             return self.reply(waiter, GroupResponse::OffsetCommit(response));
         }
         for change in &mut changes {
-            if let Change::Offset { value: Some(value), .. } = change {
+            if let Change::Offset { value: Some(value), .. } = change
+                && !is_planted(Bug::SourceEpochKept)
+            {
                 value.leader_epoch = MIRRORED_EPOCH;
             }
         }

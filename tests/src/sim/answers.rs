@@ -102,6 +102,7 @@ impl World {
                 .map(|()| self.consumers_follow_up()),
             (Asked::ShareTestMember(ask), reply) => self.check_share_response(ask, asked_us, reply),
             (Asked::Mover(ask), reply) => self.check_txn_response(ask, reply),
+            (Asked::Mirror(ask), reply) => self.check_mirror_response(ask, reply, !stale.is_empty()),
             (Asked::Moved(partition, stable), Reply::Fetch(outcomes)) => {
                 self.check_committed_fetch(partition, stable, outcomes, stale)
             }

@@ -19,6 +19,7 @@ use super::admin::AdminRequest;
 use super::caching::Caching;
 use super::consumers::ConsumerRequest;
 use super::groups::MemberRequest;
+use super::mirrors::MirrorAsk;
 use super::model::Bounds;
 use super::movers::TxnProducerRequest;
 use super::node::Node;
@@ -131,6 +132,8 @@ pub enum Asked {
     Moved(i32, i64),
     /// OffsetFetch for the offset that a transactional producer has committed.
     MovedOffset(usize),
+    /// A request that concerns the mirror topics.
+    Mirror(MirrorAsk),
     /// Fetch during the final read.
     Read(Place, i64),
     /// ListOffsets for the earliest and latest offsets during the final read.
@@ -216,6 +219,7 @@ impl World {
                 && !self.deletions_are_done()?;
             match self.phase {
                 Phase::Work if is_deleting => {}
+                Phase::Work if self.plan.mirrors => self.mirror_step().map(|()| self.work())?,
                 Phase::Work => self.work(),
                 _ => self.finish_step()?,
             }
@@ -469,6 +473,7 @@ impl World {
             Asked::Consumer(ask) => self.consumer_not_decided(ask),
             Asked::ShareTestMember(ask) => self.sharer_not_decided(&ask),
             Asked::Mover(ask) => self.mover_not_decided(&ask),
+            Asked::Mirror(ask) => self.mirror_not_decided(&ask),
             Asked::Moved(partition, _) => self.moved_not_decided(partition),
             Asked::MovedOffset(mover) => self.moved_offset_told(mover, None),
             Asked::Probe(_) | Asked::Read(..) | Asked::Ends(_) | Asked::Time(..) => self.reading_failed(),

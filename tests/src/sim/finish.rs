@@ -139,7 +139,7 @@ impl World {
                 }
             }
         }
-        if waiting || !self.moved_is_checked()? || !self.rights_are_known()? {
+        if waiting || !self.moved_is_checked()? || !self.rights_are_known()? || !self.mirrors_are_checked()? {
             return Ok(());
         }
         self.model.settled();
@@ -573,7 +573,8 @@ impl World {
     }
 }
 
-fn whole(item: chronik_core::shard::message::FetchItem) -> FetchSlice {
+/// Returns a fetch of one partition with generous limits.
+pub(super) fn whole(item: chronik_core::shard::message::FetchItem) -> FetchSlice {
     FetchSlice {
         min_bytes: 1,
         max_bytes: 1 << 20,

@@ -14,7 +14,7 @@ use super::setup::RunPlan;
 use super::world::Report;
 
 /// Each feature, with the report counter that shows it was used.
-const FEATURES: [(&str, &str); 19] = [
+const FEATURES: [(&str, &str); 20] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
     ("direct writes", "batches placed"),
@@ -34,6 +34,7 @@ const FEATURES: [(&str, &str); 19] = [
     ("read-ahead", "bytes read ahead"),
     ("tiered storage", "objects read"),
     ("backups in the store", "restores checked"),
+    ("mirror topics", "mirrored appends"),
 ];
 
 /// Each fault, with its report counters. The fault occurred if any of these counters is above zero.
@@ -92,6 +93,7 @@ impl RunPlan {
             reads_ahead: draw(0.7),
             tiers: draw(0.3),
             store_faults: draw(0.8),
+            mirrors: draw(0.4),
             ..all
         }
     }
@@ -103,7 +105,7 @@ impl RunPlan {
         let mixed = Self::mixed(seed, if seed % 5 == 4 { 1 } else { 3 });
         // Disable groups and ACLs, which would only make the run longer.
         let plain = Self { groups: false, streams: false, migrates: false, rights: false, ..mixed };
-        Self { caching: Some(Caching::Lossy), power_cuts: true, operations: 400, ..plain }
+        Self { caching: Some(Caching::Lossy), power_cuts: true, mirrors: false, operations: 400, ..plain }
     }
 
     /// Returns a mixed plan with tiered storage. Most seeds use three nodes and a store with faults, and some
@@ -135,6 +137,7 @@ impl RunPlan {
             cuts: false,
             wipes: false,
             bit_rot: false,
+            mirrors: false,
             ..Self::mixed(seed, 3)
         }
     }

@@ -13,6 +13,7 @@
 //! - join and leave consumer, share and streams groups (`consumers`, `sharers`, `streams`), and switch group
 //!   protocols (`migrants`)
 //! - create, expand, configure and delete topics, and reassign their replicas
+//! - copy mirror topics and their group offsets from a simulated source, and promote them (`mirrors`)
 //! - grant and revoke permissions (`rights`, `door`)
 //!
 //! Meanwhile a fourth node may join, and `faults` injects these faults:
@@ -59,6 +60,8 @@ mod groups;
 mod incidents;
 mod members;
 mod migrants;
+mod mirrored_groups;
+mod mirrors;
 mod mix;
 mod model;
 mod moved;
@@ -73,6 +76,7 @@ mod rights;
 mod segments;
 mod setup;
 mod sharers;
+mod source_log;
 mod steady;
 mod store;
 mod streams;

@@ -136,6 +136,8 @@ pub struct RunPlan {
     pub tiers: bool,
     /// The object store may be slow, unavailable or wrong.
     pub store_faults: bool,
+    /// Topics are mirrored from a simulated source, and promoted.
+    pub mirrors: bool,
     /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
     /// Users need permissions, which are granted and revoked during the run.
@@ -189,6 +191,7 @@ impl RunPlan {
             caching: None,
             tiers: false,
             store_faults: false,
+            mirrors: false,
             incident: None,
             rights: false,
             groups: false,

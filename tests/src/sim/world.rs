@@ -22,6 +22,7 @@ use super::clients::{Clients, Pending};
 use super::consumers::Consumers;
 use super::faults::ActiveFaults;
 use super::incidents::{Incident, Progress, RESERVE_BYTES};
+use super::mirrors::Mirrors;
 use super::model::Model;
 use super::moved::Readers;
 use super::movers::TxnProducers;
@@ -156,6 +157,7 @@ pub struct World {
     pub(super) rights: Rights,
     pub(super) consumers: Consumers,
     pub(super) sharers: ShareConsumers,
+    pub(super) mirrors: Mirrors,
     pub(super) store: Store,
     pub(super) tiered: BTreeMap<Directory, TieredHistory>,
     pub(super) deleted_topics: super::restore::DeletedTopics,
@@ -235,6 +237,7 @@ impl World {
             rights: Rights::default(),
             consumers: Consumers::default(),
             sharers: ShareConsumers::default(),
+            mirrors: Mirrors::default(),
             store: Store::default(),
             tiered: BTreeMap::new(),
             deleted_topics: BTreeMap::new(),

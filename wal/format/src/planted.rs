@@ -163,6 +163,20 @@ pub enum Bug {
     TombstoneNotBackedUp,
     /// The previous backup of a compacted partition is deleted before the new one has caught up.
     BackupSweptEarly,
+    /// A mirror leaves a gap of its source open.
+    GapNotFilled,
+    /// A mirror copies the records of an aborted transaction.
+    AbortedBatchMirrored,
+    /// A mirrored batch keeps the source's producer id.
+    SourceProducerKept,
+    /// A mirrored batch is appended although the topic has been promoted.
+    MirroredAfterPromotion,
+    /// A client's batch is appended although the topic is still a mirror.
+    MirrorOpenToClients,
+    /// A copied group offset keeps the source's leader epoch.
+    SourceEpochKept,
+    /// A group offset is copied although the group has run here.
+    MirrorRewindsGroup,
 }
 
 #[cfg(debug_assertions)]

@@ -11,6 +11,7 @@
 use bytes::BytesMut;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::batch;
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{RaftGroupId, Term};
 
 use crate::clients::ClientRequests;
@@ -23,6 +24,7 @@ impl ShardContext {
     pub(crate) fn is_mirror(&self, group: RaftGroupId) -> bool {
         let mirrors = &self.snapshot.mirrors;
         !mirrors.topics.is_empty()
+            && !is_planted(Bug::MirrorOpenToClients)
             && self
                 .partitions
                 .get(&group)
@@ -31,7 +33,8 @@ impl ShardContext {
 
     fn copies_in(&self, group: RaftGroupId, term: Term) -> bool {
         self.led(group).is_ok_and(|(partition, current)| {
-            current == term && self.snapshot.mirrors.is_copying(&partition.name.topic_id)
+            let is_copying = self.snapshot.mirrors.is_copying(&partition.name.topic_id);
+            current == term && (is_copying || is_planted(Bug::MirroredAfterPromotion))
         })
     }
 }

@@ -15,6 +15,7 @@ use bytes::BytesMut;
 use super::{BatchError, BatchInfo, HEADER_BYTES, LENGTH_PREFIX_BYTES};
 use super::{batches, check_crc, remove_producer, removed};
 use crate::compress::DecompressCaps;
+use crate::planted::{Bug, is_planted};
 use crate::records::Records;
 use crate::types::{KafkaOffset, LeaderEpoch};
 
@@ -185,10 +186,12 @@ impl Cursor {
         if info.base_offset < self.end {
             return Err(MirrorError::Overlap { base: info.base_offset, end: self.end });
         }
-        self.fill_to(info.base_offset, out)?;
+        if !is_planted(Bug::GapNotFilled) {
+            self.fill_to(info.base_offset, out)?;
+        }
         // Copied, because a batch in the log's tail must not keep the whole response in memory.
         let mut copy = BytesMut::from(batch);
-        if info.has_producer_id() || info.is_transactional() {
+        if info.is_transactional() || (info.has_producer_id() && !is_planted(Bug::SourceProducerKept)) {
             remove_producer(&mut copy);
         }
         out.push(copy);
@@ -243,7 +246,7 @@ impl Aborts {
         }
         if !info.is_control() {
             let is_aborted = info.is_transactional() && self.producers.contains(&info.producer_id);
-            return !is_aborted && !info.is_without_records();
+            return (!is_aborted || is_planted(Bug::AbortedBatchMirrored)) && !info.is_without_records();
         }
         if self.producers.contains(&info.producer_id) && is_abort_marker(batch) {
             self.producers.remove(&info.producer_id);
