@@ -118,14 +118,29 @@ fn versioned(data: &[u8], api: ApiKey) -> Option<(i16, &[u8])> {
     api.serves(version).then_some((version, body))
 }
 
-/// Fuzzes the validation of a produced batch. The batch's CRC is corrected first, because otherwise no fuzzed
-/// input would pass the CRC check.
+/// Whatever a source sends, the converted batches are valid and continue the log.
+fn mirrored_batches(records: &[u8]) {
+    use chronik_wal::batch::mirrored::{Cursor, Fetched};
+    use chronik_wal::types::KafkaOffset;
+    let (mut end, mut converted) = (KafkaOffset(0), Vec::new());
+    let fetched = Fetched { records, aborted: vec![(end, 0)], high_watermark: KafkaOffset(i64::MAX) };
+    let _ = Cursor::new(end, None).convert(fetched, &mut converted);
+    for data in converted {
+        let info = batch::peek(&data).expect("a valid header");
+        assert!(batch::check_crc(&data).is_ok() && !info.has_producer_id() && !info.is_control());
+        assert_eq!(std::mem::replace(&mut end, info.next_offset()), info.base_offset);
+    }
+}
+
+/// Fuzzes the validation of a produced batch, and its conversion by a mirror. The batch's CRC is corrected
+/// first, because otherwise no fuzzed input would pass the CRC check.
 pub fn produced_batch(data: &[u8]) {
     let mut bytes = data.to_vec();
     if bytes.len() > 21 {
         let crc = crc32c_of(&bytes[21..]);
         bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     }
+    mirrored_batches(&bytes);
     let limits = ProduceLimits::default();
     let accepted = batch::validate_produced(&bytes, &limits);
     for item in batch::batches(&bytes) {

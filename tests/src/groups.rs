@@ -38,6 +38,8 @@ pub const FROM_START: (&str, &str) = ("share.auto.offset.reset", "earliest");
 pub const ACCEPT: i8 = 1;
 /// Acknowledgement type: the record is released for another delivery.
 pub const RELEASE: i8 = 2;
+/// The acknowledgement type that rejects a record.
+pub const REJECT: i8 = 3;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -71,7 +73,7 @@ pub fn following(last: &ConsumerHeartbeat, answer: &GroupHeartbeatResponse) -> C
 /// Returns a request that describes one group.
 #[must_use]
 pub fn about(group: &str) -> DescribeGroups {
-    DescribeGroups { group_ids: vec![group.into()], include_authorized_operations: false }
+    DescribeGroups { group_ids: vec![group.into()], ..Default::default() }
 }
 
 /// Returns the id of a topic.

@@ -37,12 +37,12 @@ pub fn java_class(class: &str) -> Command {
     command
 }
 
-/// Returns a command that runs a long-lived Kafka service, such as a Connect worker.
+/// Returns a command that runs a Connect worker or MirrorMaker 2.
 #[must_use]
 pub fn java_service(class: &str) -> Command {
     let mut command = Command::new("java");
     command.args(["-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dlog4j2.level=WARN"]);
-    command.args(["-cp", &toolchain::java_libraries(), class]);
+    command.args(["-cp", &toolchain::connect_libraries(), class]);
     command
 }
 

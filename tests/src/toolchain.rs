@@ -137,6 +137,13 @@ pub fn java_libraries() -> String {
     format!("{}/*", paths::clients().join("java/lib").display())
 }
 
+/// Returns the class path of Kafka Connect and MirrorMaker 2, setting up the Java toolchain if needed.
+#[must_use]
+pub fn connect_libraries() -> String {
+    assert!(Toolchain::Java.ready(), "this test needs the Java toolchain");
+    format!("{}/*", paths::clients().join("connect/lib").display())
+}
+
 /// Class path of our Java programs and Kafka's jars.
 #[must_use]
 pub fn java_classes() -> String {
@@ -245,16 +252,19 @@ fn set_up_java() {
     let directory = paths::clients().join("java");
     let tool = Toolchain::Java;
     let remedy = "install a JDK 17 or newer and Maven (Debian: default-jdk-headless maven)";
-    let pom = source.join("pom.xml");
-    let wanted = contents(std::slice::from_ref(&pom));
-    if !up_to_date(&directory, &wanted) {
-        // Remove the old jars first. With two versions on the class path, either one might be loaded.
-        let _ = std::fs::remove_dir_all(&directory);
-        let mut maven = Command::new("mvn");
-        maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
-        maven.arg(format!("-DoutputDirectory={}", directory.join("lib").display()));
-        tool.run(&mut maven, remedy);
-        stamp(&directory, &wanted);
+    for (pom, directory) in [("pom.xml", &directory), ("connect-pom.xml", &paths::clients().join("connect"))]
+    {
+        let pom = source.join(pom);
+        let wanted = contents(std::slice::from_ref(&pom));
+        if !up_to_date(directory, &wanted) {
+            // Remove the old jars first. With two versions on the class path, either one might be loaded.
+            let _ = std::fs::remove_dir_all(directory);
+            let mut maven = Command::new("mvn");
+            maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
+            maven.arg(format!("-DoutputDirectory={}", directory.join("lib").display()));
+            tool.run(&mut maven, remedy);
+            stamp(directory, &wanted);
+        }
     }
     let programs = sources(&source, &[".java"]);
     let classes = directory.join("classes");

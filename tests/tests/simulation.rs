@@ -526,7 +526,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
         (Bug::GapNotFilled, 1),
         (Bug::AbortedBatchMirrored, 1),
         (Bug::SourceProducerKept, 1),
-        (Bug::MirroredAfterPromotion, 1),
+        (Bug::MirroredAfterPromotion, 3),
         (Bug::MirrorOpenToClients, 1),
         (Bug::SourceEpochKept, 1),
         (Bug::MirrorRewindsGroup, 1),
@@ -536,6 +536,21 @@ fn planted_bugs_of_mirror_topics_are_found() {
             mirrors: true,
             operations: 400,
             ..RunPlan::random(seed)
+        });
+    }
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn planted_bugs_of_dead_letter_topics_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    // Each bug has the seed that is known to detect it.
+    for (bug, first) in [(Bug::DeadLetterEarly, 1), (Bug::DeadLetterNotRepeated, 1)] {
+        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+            groups: true,
+            dead_letters: true,
+            operations: 500,
+            ..RunPlan::fixed_cluster(seed, 3)
         });
     }
 }

@@ -26,6 +26,13 @@ pub fn check_group_config(name: &str, value: &str, layers: &BrokerLayers) -> Res
         let reason = "must be latest, earliest, or a duration such as by_duration:PT1H".to_owned();
         return Err(ConfigError::BadValue { name: definition.name, value, reason });
     }
+    if name == "errors.deadletterqueue.topic.name" && !value.is_empty() {
+        let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if value.starts_with("__") || value.len() > 249 || !value.bytes().all(is_legal) {
+            let reason = "must be a valid topic name that does not start with '__'".to_owned();
+            return Err(ConfigError::BadValue { name: definition.name, value, reason });
+        }
+    }
     check_bounds(definition, definition.name, &value, layers).map(|()| value)
 }
 

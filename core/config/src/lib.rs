@@ -2,7 +2,7 @@
 //! other modules).
 //!
 //! Reading order: `definition` (config definitions and value validation), `tables` (the configs of Kafka
-//! 4.3.1, from the `.tsv` files in this directory), `layers` (config sources and their precedence), `broker`
+//! 4.4.0, from the `.tsv` files in this directory), `layers` (config sources and their precedence), `broker`
 //! and `topic` (typed views of the configs that the broker acts on), `server` (the node file, flags and
 //! environment), `cli` (the command line).
 //!

@@ -1,4 +1,4 @@
-//! The configs of Kafka 4.3.1, plus chronik's `write.caching`, parsed once from the tables in this directory.
+//! The configs of Kafka 4.4.0, plus chronik's `write.caching`, parsed once from the tables in this directory.
 //!
 //! The broker, topic and group tables contain the data from Kafka's documentation (name, type, default, valid
 //! values, importance, and update mode or server default) and two chronik columns: the level of support, and
@@ -13,6 +13,19 @@ use super::suggest::nearest;
 static BROKER_TABLE: &str = include_str!("broker_configs.tsv");
 static TOPIC_TABLE: &str = include_str!("topic_configs.tsv");
 static GROUP_TABLE: &str = include_str!("group_configs.tsv");
+
+/// Returns whether a config was added in Kafka 4.4, so that older nodes do not know it.
+#[must_use]
+pub fn is_of_kafka_4_4(name: &str) -> bool {
+    let parts = [
+        "errors.deadletterqueue.",
+        "remote.copy.lag.",
+        "max.decompressed.",
+        "streams.assignor",
+        "streams.rack.",
+    ];
+    parts.iter().any(|part| name.contains(part))
+}
 
 /// All broker configs, sorted by name.
 #[must_use]
@@ -153,8 +166,8 @@ mod tests {
 
     #[test]
     fn every_row_parses_and_every_default_is_valid() {
-        assert_eq!(topic_configs().len(), 34);
-        assert_eq!(broker_configs().len(), 344);
+        assert_eq!(topic_configs().len(), 38);
+        assert_eq!(broker_configs().len(), 354);
         for definition in topic_configs().iter().chain(broker_configs()) {
             let Some(default) = definition.default else { continue };
             if matches!(definition.support, Support::Node(_)) {

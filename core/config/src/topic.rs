@@ -47,6 +47,8 @@ pub struct TopicConfig {
     pub cleanup_delete: bool,
     /// Only the newest record of each key is kept.
     pub cleanup_compact: bool,
+    /// Share groups may use the topic as their dead-letter topic.
+    pub takes_dead_letters: bool,
     /// How long records are kept; `None` for unlimited.
     pub retention_ms: Option<i64>,
     /// How many bytes of a partition are kept; `None` for unlimited.
@@ -164,6 +166,7 @@ impl TopicConfig {
             segment_bytes: unsigned("segment.bytes"),
             segment_ms: unsigned("segment.ms"),
             segment_jitter_ms: unsigned("segment.jitter.ms"),
+            takes_dead_letters: text("errors.deadletterqueue.group.enable") == "true",
             max_message_bytes: small("max.message.bytes"),
             min_insync_replicas: small("min.insync.replicas"),
             write_caching: text("write.caching") == "true",

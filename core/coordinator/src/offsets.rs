@@ -1,6 +1,7 @@
 //! Committed offsets: OffsetCommit, OffsetFetch and OffsetDelete. See `topics` for how an offset is matched
 //! to its topic.
 
+use chronik_net_codec::txn_offsets_by_id;
 use chronik_wal_format::planted::{Bug, is_planted};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::offset_commit_request::{
@@ -142,10 +143,18 @@ impl GroupCoordinator {
     /// Handles TxnOffsetCommit. The partition leader has already verified that the producer's transaction is
     /// open.
     pub(super) fn commit_in_transaction(&mut self, waiter: Waiter, request: &TxnOffsetCommitRequest) {
-        let topics: Vec<Named> = request.topics.iter().map(|topic| self.topic_of_name(&topic.name)).collect();
-        let commit = plain_commit(request);
+        let topics =
+            request.topics.iter().map(|topic| self.topic_in_transaction(waiter.version, &topic.name));
+        let (topics, commit): (Vec<Named>, _) = (topics.collect(), plain_commit(request));
         let checked = self.modern.check_commit(&commit, &topics, None);
-        if let Err(error) = checked.unwrap_or_else(|| self.check_transactional_commit(request)) {
+        if let Err(mut error) = checked.unwrap_or_else(|| self.check_transactional_commit(request)) {
+            if error == ResponseError::IllegalGeneration && waiter.version >= txn_offsets_by_id::BY_ID_FROM {
+                error = match (checked, self.groups.get(request.group_id.as_str())) {
+                    (Some(_), _) => ResponseError::StaleMemberEpoch,
+                    (None, None) => ResponseError::GroupIdNotFound,
+                    (None, Some(_)) => error,
+                };
+            }
             let mut response = commit_error(&commit, error);
             refuse_unknown(&mut response, &topics);
             return self.reply(waiter, in_transaction(response));

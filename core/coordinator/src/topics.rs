@@ -99,6 +99,14 @@ impl GroupCoordinator {
         self.modern.topics_version += 1;
     }
 
+    /// Looks up a topic of a TxnOffsetCommit request.
+    pub(super) fn topic_in_transaction(&self, version: i16, name: &str) -> Named {
+        match chronik_net_codec::txn_offsets_by_id::topic_id(version, name) {
+            Some(id) => self.topics.topic_by_id(&id).ok_or(ResponseError::UnknownTopicId),
+            None => self.topic_of_name(name),
+        }
+    }
+
     /// Whether a request would be rejected because it refers to topics or partitions missing from the
     /// metadata. They may be so new that this node has not learned of them yet.
     #[must_use]
@@ -111,7 +119,7 @@ impl GroupCoordinator {
                     topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
                 }),
                 RequestKind::TxnOffsetCommit(request) => request.topics.iter().any(|topic| {
-                    let named = self.topic_of_name(&topic.name);
+                    let named = self.topic_in_transaction(version, &topic.name);
                     topic.partitions.iter().any(|row| with_partition(&named, row.partition_index).is_err())
                 }),
                 RequestKind::OffsetDelete(request) => request.topics.iter().any(|topic| {

@@ -355,6 +355,13 @@ pub const TIERING_IDENTIFIED: i16 = 2;
 /// Cluster feature: a mirror has been started, so older nodes are rejected. It is never revoked.
 pub const MIRRORS: &str = "mirrors";
 
+/// Cluster feature: all nodes support dead-letter topics, address ranges in ACLs, and the configs of Kafka 4.4.
+/// Level 1 allows them and is revoked if an older node joins.
+pub const KAFKA_4_4: &str = "kafka.4.4";
+
+/// The level of [`KAFKA_4_4`] once one of them has been used.
+pub const KAFKA_4_4_USED: i16 = 2;
+
 /// Kafka's transaction feature. At level 2 and above, partition leaders add partitions to a transaction on
 /// the client's behalf, and the client gets a new epoch for each transaction (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";

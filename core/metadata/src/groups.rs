@@ -8,7 +8,7 @@ use chronik_core_config::definition::split_list;
 use chronik_core_config::group::{age_ms, number, text};
 use chronik_core_config::layers::{BrokerLayers, ConfigMap};
 use chronik_core_coordinator::modern::assignors::Assignor;
-use chronik_core_coordinator::modern::{Kind, Limits, Settings, ShareSettings, StartAt};
+use chronik_core_coordinator::modern::{DeadLetterSettings, Kind, Limits, Settings, ShareSettings, StartAt};
 
 /// Maximum number of groups with their own configs. Every node keeps all of them in memory.
 pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
@@ -76,6 +76,13 @@ fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Arc<Settings> {
     let assignor =
         |name: &str| if name == Assignor::Range.name() { Assignor::Range } else { Assignor::Uniform };
     let policy = of_broker("group.consumer.migration.policy");
+    let topic = text("errors.deadletterqueue.topic.name");
+    let dead_letters = (!topic.is_empty()).then(|| DeadLetterSettings {
+        topic,
+        copies_records: text("errors.deadletterqueue.copy.record.enable") == "true",
+        prefix: layers.effective("errors.deadletterqueue.topic.name.prefix").unwrap_or_default(),
+        creates_topic: of_broker("errors.deadletterqueue.auto.create.topics.enable") == "true",
+    });
     Arc::new(Settings {
         limits: Kind::ALL.map(limits),
         assignors: split_list(&of_broker("group.consumer.assignors")).into_iter().map(assignor).collect(),
@@ -93,7 +100,9 @@ fn resolve(own: &ConfigMap, layers: &BrokerLayers) -> Arc<Settings> {
             },
             reads_committed: text("share.isolation.level") == "read_committed",
             may_renew: text("share.renew.acknowledge.enable") == "true",
+            has_dead_letters: dead_letters.is_some(),
         },
+        dead_letters,
     })
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chronik_core_config::timing::RaftTiming;
+use chronik_core_coordinator::share::dead_letters::{LetterJob, Letters};
 use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::state::Change;
 use chronik_raft::eraftpb::MessageType;
@@ -118,6 +119,8 @@ pub enum Job {
     FreeSpace(PathBuf),
     /// Reads a block for an upload to the object store.
     Block(BlockJob),
+    /// Builds a batch for a dead-letter topic.
+    Letters(LetterJob),
 }
 
 impl Job {
@@ -131,6 +134,7 @@ impl Job {
             Self::Open(job) => JobDone::Opened(job.run()),
             Self::FreeSpace(directory) => JobDone::FreeSpace(disk.free_space(&directory).ok()),
             Self::Block(job) => JobDone::Block(job.run(disk)),
+            Self::Letters(job) => JobDone::Letters(job.run()),
         }
     }
 }
@@ -150,6 +154,8 @@ pub enum JobDone {
     FreeSpace(Option<u64>),
     /// The block for an upload.
     Block(Result<ReadBlock, FilesError>),
+    /// The batch for a dead-letter topic.
+    Letters(Letters),
 }
 
 /// The actions that the runtime must execute for a shard. Drained after each step.
@@ -276,7 +282,7 @@ pub(crate) enum JobOwner {
     CatchUp { group: RaftGroupId, low: RaftIndex, high: RaftIndex },
     /// The replay of a coordinator's partition, from this offset on.
     Load(RaftGroupId, KafkaOffset),
-    /// A read for the share group window (the in-flight records of one share group in one partition) with
+    /// A job for the share group window (the in-flight records of one share group in one partition) with
     /// this number.
     Share(u64),
     /// Work on the WAL or its write cache.

@@ -306,9 +306,12 @@ impl Shard {
     fn share_message(&mut self, from: NodeId, group: RaftGroupId, message: ShareMessage) {
         let context = &mut self.context;
         match (message.is_answer, message.operation) {
-            (true, Operation::Read | Operation::Write) => self.shares.answered(context, group, message),
+            (true, Operation::Read | Operation::Write | Operation::DeadLetters) => {
+                self.shares.answered(context, group, message)
+            }
             (true, _) if group == RaftGroupId::METADATA => self.watermarks.answered(context, from, &message),
             (true, _) => self.coordinators.groups.share_answered(context, group, &message),
+            (false, Operation::DeadLetters) => self.clients.produce_letters(context, from, group, message),
             (false, Operation::End) => ShareLeaders::tell_end(context, from, group, &message),
             (false, _) => {
                 let wait = self.coordinators.shares.request(context, Asker::Node(from), group, message);
@@ -409,6 +412,9 @@ impl Shard {
             }
             (JobOwner::Share(number), JobDone::File(done)) => {
                 self.shares.job_done(&mut self.context, number, done)
+            }
+            (JobOwner::Share(number), JobDone::Letters(letters)) => {
+                self.shares.letters_built(&mut self.context, number, letters)
             }
             (JobOwner::Upload, JobDone::Block(read)) => {
                 if let Some(group) = self.tiering.block_read(&mut self.context, read) {

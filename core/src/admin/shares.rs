@@ -24,6 +24,13 @@ pub(super) fn metrics(families: &mut Families, answers: &Answers) {
         "Records archived because they reached the delivery count limit.",
     );
     families.set(Vec::new(), sum(&|figures| figures.exhausted));
+    families.counter("chronik_share_dead_letters_total", "Records written to dead-letter topics.");
+    families.set(Vec::new(), sum(&|figures| figures.dead_letters));
+    families.counter(
+        "chronik_share_dead_letters_dropped_total",
+        "Records archived without a dead letter, because the dead-letter topic is missing or refuses them.",
+    );
+    families.set(Vec::new(), sum(&|figures| figures.dead_letters_dropped));
     families.counter(
         "chronik_share_acknowledged_records_total",
         "Records acknowledged by members of share groups, by acknowledgement type.",

@@ -176,16 +176,19 @@ fn start(
             modern::delivery::start(context, connection, header, *request, meter.clone())
         }
         Request::ApiVersions(request) => {
-            let response = if request.is_valid(header.api_version) {
+            let snapshot = context.router.snapshot();
+            let response = if !request.is_valid(header.api_version) {
+                ApiVersionsResponse::refused(ErrorCode::InvalidRequest)
+            } else if request.is_misrouted(snapshot.cluster_id.as_deref(), snapshot.node.0) {
+                ApiVersionsResponse::refused(ErrorCode::RebootstrapRequired)
+            } else {
                 let (name, version) = (&request.client_software_name, &request.client_software_version);
                 connection.software = format!("{name} {version}");
                 connection.trust = software::header_trust(name, version);
                 // Record this only on success: a client that started with a version too new for this node
                 // sends the request again.
                 connection.client.told_versions();
-                api_versions(&context.router.snapshot())
-            } else {
-                ApiVersionsResponse::refused(ErrorCode::InvalidRequest)
+                api_versions(&snapshot)
             };
             now(&header, Response::ApiVersions(response))
         }
@@ -196,7 +199,7 @@ fn start(
 /// Returns the supported APIs and the cluster's finalized feature levels (core/docs/safety.md, rule 26).
 fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
     let FinalizedFeatures { transaction_version, group_versions, epoch } = snapshot.features;
-    let of_groups = Kind::ALL.map(|kind| (kind.feature(), 1, group_versions[kind as usize]));
+    let of_groups = Kind::ALL.map(|kind| (kind.feature(), kind.feature_max(), group_versions[kind as usize]));
     let all =
         of_groups.into_iter().chain([(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, transaction_version)]);
     let all = all.map(|(name, most, level)| (StrBytes::from_static_str(name), most, level));
@@ -269,6 +272,9 @@ async fn answer(
         Request::OffsetForLeaderEpoch(request) => offsets::epoch_ends(context, request).await,
         Request::DeleteRecords(request) => offsets::delete_records(context, request).await,
         Request::DescribeLogDirs(request) => log_dirs::describe(context, version, request).await,
+        Request::UnregisterController(request) => {
+            metadata_changes::unregister_controller(&context, &request).await
+        }
         Request::DescribeProducers(request) => producers::describe(context, request).await,
         Request::InitProducerId(request) => producer_id::init(context, version, request).await,
         Request::AddPartitionsToTxn(request) => transactions::add_partitions(context, version, request).await,

@@ -124,10 +124,11 @@ fn add_groups(
 ) {
     match offsets::list_groups(client, listing, patterns) {
         Ok(groups) => {
-            let shares = groups.iter().filter(|group| group.is_share_group);
-            report.left_out.extend(shares.map(|group| format!("share group {}", group.id)));
-            report.groups =
-                groups.into_iter().filter(|group| group.has_offsets).map(|group| group.id).collect();
+            report.groups = groups
+                .into_iter()
+                .filter(|group| group.has_offsets || group.is_share_group)
+                .map(|group| group.id)
+                .collect();
             report.groups.sort();
         }
         Err(why) => report.problems.extend((!patterns.is_empty()).then(|| format!("groups: {why}"))),

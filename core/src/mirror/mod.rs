@@ -19,6 +19,7 @@ mod fetcher;
 pub(crate) mod jobs;
 pub(crate) mod local;
 mod offsets;
+mod shares;
 mod source;
 pub(crate) mod status;
 mod sync;

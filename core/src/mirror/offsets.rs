@@ -24,7 +24,7 @@ use chronik_wal::types::{LeaderEpoch, RaftGroupId, ShardId};
 
 use super::source::{Listing, PartitionName, SourceClient};
 use super::status::OffsetsRound;
-use super::{Source, topics};
+use super::{Source, shares, topics};
 use crate::coordinator::{GroupRequest, GroupResponse, RequestKind};
 use crate::metadata::mirror::{Link, Phase, compile};
 use crate::metadata::names::CONSUMER_OFFSETS;
@@ -48,7 +48,7 @@ const WATERMARKS_MAX: usize = 512;
 const RENEW_EVERY: Duration = Duration::from_secs(60);
 
 /// A group's offsets with their metadata.
-type Offsets = BTreeMap<PartitionName, (i64, String)>;
+pub(super) type Offsets = BTreeMap<PartitionName, (i64, String)>;
 
 /// A group of the source.
 pub(super) struct SourceGroup {
@@ -56,7 +56,7 @@ pub(super) struct SourceGroup {
     /// Whether the group commits offsets. Share groups and Connect's groups do not.
     pub(super) has_offsets: bool,
     pub(super) is_share_group: bool,
-    coordinator: String,
+    pub(super) coordinator: String,
 }
 
 /// Returns the source's groups that match a pattern.
@@ -88,6 +88,7 @@ pub(super) fn list_groups(
 #[derive(Default)]
 pub(super) struct OffsetCopier {
     committed: BTreeMap<String, (LeaderEpoch, Instant, Offsets)>,
+    starts: shares::CopiedStarts,
 }
 
 impl OffsetCopier {
@@ -102,7 +103,8 @@ impl OffsetCopier {
         let begun = Instant::now();
         let listing = topics::list(client, link, Some(&BTreeSet::new()))?;
         let mut groups = list_groups(client, &listing, &link.groups)?;
-        groups.retain(|group| group.has_offsets);
+        let is_promoting = round_of(&source.local.snapshot(), &source.name).draining > 0;
+        groups.retain(|group| group.has_offsets || (group.is_share_group && is_promoting));
         if !groups.is_empty() && source.local.snapshot().topic(CONSUMER_OFFSETS).is_none() {
             source.local.ask_controller(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
             source.local.snapshot().topic(CONSUMER_OFFSETS).ok_or("__consumer_offsets cannot be created")?;
@@ -110,6 +112,7 @@ impl OffsetCopier {
         let (snapshot, mut failure, mut fetched) = (source.local.snapshot(), None, Vec::new());
         for group in &groups {
             let Some(coordinator) = coordinator_here(&snapshot, &group.id) else { continue };
+            let fetch = if group.is_share_group { shares::fetch } else { fetch };
             match fetch(client, group, &snapshot, &source.name) {
                 Ok(offsets) if offsets.is_empty() => {}
                 Ok(offsets) => fetched.push((group, coordinator, offsets)),
@@ -123,6 +126,8 @@ impl OffsetCopier {
         );
         let (mut round, mut before) =
             (round_of(&snapshot, &source.name), std::mem::take(&mut self.committed));
+        // A round that began before the promotion has no share groups, so it must not count as its last one.
+        round.draining *= usize::from(is_promoting);
         for (group, (partition, epoch), mut offsets) in fetched {
             if let Some((topic, index)) = offsets.keys().find(|name| !ends.contains_key(name)) {
                 failure = Some(format!("{topic}-{index} has no leader in this cluster"));
@@ -133,7 +138,14 @@ impl OffsetCopier {
             let known = before.remove(&group.id).filter(|_| round.draining == 0);
             let known = known
                 .filter(|(was, at, same)| *was == epoch && at.elapsed() < RENEW_EVERY && *same == offsets);
-            match known.as_ref().map_or_else(|| commit(source, partition, &group.id, &offsets), |_| Ok(())) {
+            let stored = match known {
+                Some(_) => Ok(()),
+                None if group.is_share_group => {
+                    shares::store(source, partition, &group.id, &offsets, &mut self.starts)
+                }
+                None => commit(source, partition, &group.id, &offsets),
+            };
+            match stored {
                 Ok(()) => {
                     drop(self.committed.insert(group.id.clone(), known.unwrap_or((epoch, begun, offsets))))
                 }

@@ -25,7 +25,7 @@ pub const SHARE: &str = "share";
 
 /// Adapts one version of a chronik message type to the traits of the general-purpose codec
 /// (`kafka_protocol`), because the client's connections require those traits.
-struct Versioned<T, const VERSION: i16>(T);
+pub struct Versioned<T, const VERSION: i16>(pub T);
 
 impl<T, const VERSION: i16> Message for Versioned<T, VERSION> {
     const VERSIONS: VersionRange = VersionRange { min: VERSION, max: VERSION };

@@ -1,7 +1,7 @@
 //! The APIs that chronik serves: keys, names, version ranges, and the header versions derived from them.
 //!
 //! This is the only version table. It defines the versions that ApiVersions advertises, the versions that are
-//! served, and the first flexible version. Every maximum version equals that of Kafka 4.3.1
+//! served, and the first flexible version. Every maximum version equals that of Kafka 4.4.0
 //! (`tests/versions.rs`), because some clients infer the broker's release from the advertised versions. Two
 //! minimum versions differ from what Kafka serves. Produce is advertised from version 0, because librdkafka
 //! before 2.11.1 otherwise assumes that compression is unsupported (KAFKA-18659). CreateTopics is advertised
@@ -99,7 +99,7 @@ apis! {
     DescribeGroups = 15: advertised 0, served 0 to 6, flexible 5;
     ListGroups = 16: advertised 0, served 0 to 5, flexible 3;
     SaslHandshake = 17: advertised 0, served 0 to 1, flexible NEVER;
-    ApiVersions = 18: advertised 0, served 0 to 4, flexible 3;
+    ApiVersions = 18: advertised 0, served 0 to 5, flexible 3;
     CreateTopics = 19: advertised 0, served 0 to 7, flexible 5;
     DeleteTopics = 20: advertised 1, served 1 to 6, flexible 4;
     DeleteRecords = 21: advertised 0, served 0 to 2, flexible 2;
@@ -109,7 +109,7 @@ apis! {
     AddOffsetsToTxn = 25: advertised 0, served 0 to 4, flexible 3;
     EndTxn = 26: advertised 0, served 0 to 5, flexible 3;
     WriteTxnMarkers = 27: advertised 1, served 1 to 2, flexible 1;
-    TxnOffsetCommit = 28: advertised 0, served 0 to 5, flexible 3;
+    TxnOffsetCommit = 28: advertised 0, served 0 to 6, flexible 3;
     DescribeAcls = 29: advertised 1, served 1 to 3, flexible 2;
     CreateAcls = 30: advertised 1, served 1 to 3, flexible 2;
     DeleteAcls = 31: advertised 1, served 1 to 3, flexible 2;
@@ -123,7 +123,7 @@ apis! {
     RenewDelegationToken = 39: advertised 1, served 1 to 2, flexible 2;
     ExpireDelegationToken = 40: advertised 1, served 1 to 2, flexible 2;
     DescribeDelegationToken = 41: advertised 1, served 1 to 3, flexible 2;
-    DeleteGroups = 42: advertised 0, served 0 to 2, flexible 2;
+    DeleteGroups = 42: advertised 0, served 0 to 3, flexible 2;
     ElectLeaders = 43: advertised 0, served 0 to 2, flexible 2;
     IncrementalAlterConfigs = 44: advertised 0, served 0 to 1, flexible 1;
     AlterPartitionReassignments = 45: advertised 0, served 0 to 1, flexible 0;
@@ -150,11 +150,13 @@ apis! {
     ShareAcknowledge = 79: advertised 1, served 1 to 2, flexible 0;
     AddRaftVoter = 80: advertised 0, served 0 to 1, flexible 0;
     RemoveRaftVoter = 81: advertised 0, served 0 to 0, flexible 0;
-    StreamsGroupHeartbeat = 88: advertised 0, served 0 to 0, flexible 0;
-    StreamsGroupDescribe = 89: advertised 0, served 0 to 0, flexible 0;
+    StreamsGroupHeartbeat = 88: advertised 0, served 0 to 1, flexible 0;
+    StreamsGroupDescribe = 89: advertised 0, served 0 to 1, flexible 0;
     DescribeShareGroupOffsets = 90: advertised 0, served 0 to 1, flexible 0;
     AlterShareGroupOffsets = 91: advertised 0, served 0 to 0, flexible 0;
     DeleteShareGroupOffsets = 92: advertised 0, served 0 to 0, flexible 0;
+    StreamsGroupTopologyDescriptionUpdate = 93: advertised 0, served 0 to 0, flexible 0;
+    UnregisterController = 94: advertised 0, served 0 to 0, flexible 0;
 }
 
 impl ApiKey {
@@ -197,8 +199,10 @@ mod tests {
 
     #[test]
     fn header_versions_match_the_kafka_protocol_crate() {
-        // `kafka_protocol` does not support the streams group APIs.
-        for range in SUPPORTED.iter().filter(|range| !range.api.name().starts_with("Streams")) {
+        // `kafka_protocol` does not support the streams group APIs and UnregisterController.
+        let is_known =
+            |api: ApiKey| !api.name().starts_with("Streams") && api != ApiKey::UnregisterController;
+        for range in SUPPORTED.iter().filter(|range| is_known(range.api)) {
             let oracle = kafka_protocol::messages::ApiKey::try_from(range.api.key()).unwrap();
             for version in range.advertised_min..=range.max {
                 let at = (range.api, version);

@@ -1,4 +1,4 @@
-//! ApiVersions, versions 0 to 4: the first request of every connection.
+//! ApiVersions, versions 0 to 5: the first request of every connection.
 //!
 //! The response header is always version 0. A request with an unsupported version gets a version 0 response
 //! with UNSUPPORTED_VERSION. That response lists only the version range of ApiVersions itself, which the
@@ -16,6 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 const THROTTLE_FROM: i16 = 1;
 const FLEXIBLE_FROM: i16 = 3;
 const ZERO_FEATURES_FROM: i16 = 4;
+const TARGET_FROM: i16 = 5;
 const TAG_SUPPORTED_FEATURES: u32 = 0;
 const TAG_FINALIZED_EPOCH: u32 = 1;
 const TAG_FINALIZED_FEATURES: u32 = 2;
@@ -29,6 +30,10 @@ pub struct ApiVersionsRequest {
     pub client_software_name: StrBytes,
     /// Version of the client's library; from version 3.
     pub client_software_version: StrBytes,
+    /// The cluster that the client means to connect to; from version 5 (KIP-1242).
+    pub cluster_id: Option<StrBytes>,
+    /// The node that the client means to connect to; from version 5.
+    pub node_id: Option<i32>,
 }
 
 impl ApiVersionsRequest {
@@ -39,8 +44,14 @@ impl ApiVersionsRequest {
         }
         let client_software_name = frame.string()?;
         let client_software_version = frame.string()?;
+        let (cluster_id, node_id) = match version >= TARGET_FROM {
+            true => {
+                (frame.nullable_string()?, Some(frame.read(|reader| reader.i32())?).filter(|id| *id != -1))
+            }
+            false => (None, None),
+        };
         frame.end_struct()?;
-        Ok(Self { client_software_name, client_software_version })
+        Ok(Self { client_software_name, client_software_version, cluster_id, node_id })
     }
 
     /// Reads a body from plain bytes; an entry point for fuzzing and tools.
@@ -48,13 +59,21 @@ impl ApiVersionsRequest {
         Self::decode(&mut FrameReader::new(bytes.into(), ApiKey::ApiVersions.flexible(version)), version)
     }
 
-    /// Whether the software name and version are well formed. If they are not, the broker returns
-    /// INVALID_REQUEST, encoded in the API version of the request.
+    /// Whether the software name and version are well formed, and both or none of the ids are set.
+    /// Otherwise the broker returns INVALID_REQUEST, encoded in the API version of the request.
     #[must_use]
     pub fn is_valid(&self, version: i16) -> bool {
         version < FLEXIBLE_FROM
             || (is_software_word(&self.client_software_name)
-                && is_software_word(&self.client_software_version))
+                && is_software_word(&self.client_software_version)
+                && self.cluster_id.is_some() == self.node_id.is_some())
+    }
+
+    /// Whether the client means another cluster or node. The broker then returns REBOOTSTRAP_REQUIRED.
+    #[must_use]
+    pub fn is_misrouted(&self, cluster_id: Option<&str>, node_id: i32) -> bool {
+        self.cluster_id.as_deref().zip(cluster_id).is_some_and(|(meant, own)| meant != own)
+            || self.node_id.is_some_and(|meant| meant != node_id)
     }
 
     /// Writes the whole frame of a request, as a client does.
@@ -64,6 +83,10 @@ impl ApiVersionsRequest {
         if header.api_version >= FLEXIBLE_FROM {
             writer.string(&self.client_software_name);
             writer.string(&self.client_software_version);
+            if header.api_version >= TARGET_FROM {
+                writer.nullable_string(self.cluster_id.as_deref());
+                writer.i32(self.node_id.unwrap_or(-1));
+            }
             writer.end_struct();
         }
         writer.finish()

@@ -1,4 +1,4 @@
-//! Kafka's error codes, named as in `org.apache.kafka.common.protocol.Errors` of Kafka 4.3.1.
+//! Kafka's error codes, named as in `org.apache.kafka.common.protocol.Errors` of Kafka 4.4.0.
 //!
 //! This is the only place that maps numeric codes to names. All other code uses [`ErrorCode`]. The table was
 //! generated from that class, and a test checks its order.
@@ -18,7 +18,7 @@ macro_rules! error_codes {
             /// Every code, in ascending order.
             pub const ALL: &'static [ErrorCode] = &[$(ErrorCode::$name),*];
 
-            /// Returns the error with this code, or `None` if Kafka 4.3.1 does not define it.
+            /// Returns the error with this code, or `None` if Kafka 4.4.0 does not define it.
             #[must_use]
             pub fn from_code(code: i16) -> Option<Self> {
                 match code {
@@ -332,6 +332,12 @@ error_codes! {
     StreamsTopologyFenced = 132, "STREAMS_TOPOLOGY_FENCED", false;
     /// The limit of share sessions has been reached.
     ShareSessionLimitReached = 133, "SHARE_SESSION_LIMIT_REACHED", true;
+    /// A group could not be deleted.
+    GroupDeletionFailed = 134, "GROUP_DELETION_FAILED", false;
+    /// The description of a topology could not be stored.
+    StreamsTopologyDescriptionUpdateFailed = 135, "STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED", false;
+    /// No controller has this id.
+    ControllerIdNotRegistered = 136, "CONTROLLER_ID_NOT_REGISTERED", false;
 }
 
 impl ErrorCode {
@@ -372,7 +378,7 @@ mod tests {
             assert_eq!(error.code(), code);
             assert_eq!(ErrorCode::from_code(code), Some(*error));
         }
-        assert_eq!(ErrorCode::from_code(134), None);
+        assert_eq!(ErrorCode::from_code(137), None);
         assert_eq!(ErrorCode::from_wire(30_000), ErrorCode::UnknownServerError);
     }
 

@@ -43,14 +43,14 @@ pub trait Wire: Sized {
     }
 }
 
-/// Declares structs and their encoding. `[since N]` follows a field that was added in version N. Tagged
-/// fields come last, with their tags. A tagged field is an `Option`, and is not encoded when it is `None`.
+/// Declares structs and their encoding. `[since N]` follows a field that was added in version N, and
+/// `[before N]` one that was removed in it. Tagged fields come last, with their tags. A tagged field is an `Option`, and is not encoded when it is `None`.
 #[macro_export]
 macro_rules! flexible {
     ($(
         $(#[$about:meta])*
         struct $name:ident $(<$key:ident>)? {
-            $($(#[$note:meta])* $field:ident: $kind:ty $([since $since:literal])?,)*
+            $($(#[$note:meta])* $field:ident: $kind:ty $([since $since:literal])? $([before $before:literal])?,)*
             $($tag:literal => $tagged:ident: $tagged_kind:ty,)*
         }
     )*) => {$(
@@ -68,6 +68,7 @@ macro_rules! flexible {
                 let mut value = Self {
                     $($field: match version {
                         $(..$since => Default::default(),)?
+                        $($before.. => Default::default(),)?
                         _ => $crate::Wire::read(reader, version)?,
                     },)*
                     $($tagged: None,)*
@@ -85,6 +86,7 @@ macro_rules! flexible {
             fn write(&self, writer: &mut $crate::Writer, version: i16) {
                 $(match version {
                     $(..$since => {})?
+                    $($before.. => {})?
                     _ => $crate::Wire::write(&self.$field, writer, version),
                 })*
                 writer.unsigned_varint(0 $(+ u32::from(self.$tagged.is_some()))*);

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Prints shapes.rs from Kafka's own message schemas.
 
-    mvn dependency:get -Dartifact=org.apache.kafka:kafka-clients:4.3.1
-    unzip -o ~/.m2/repository/org/apache/kafka/kafka-clients/4.3.1/kafka-clients-4.3.1.jar 'common/message/*' -d /tmp/schemas
+    mvn dependency:get -Dartifact=org.apache.kafka:kafka-clients:4.4.0
+    unzip -o ~/.m2/repository/org/apache/kafka/kafka-clients/4.4.0/kafka-clients-4.4.0.jar 'common/message/*' -d /tmp/schemas
     ./generate_shapes.py /tmp/schemas/common/message > shapes.rs && cargo fmt -p chronik-net-codec
 """
 import json
@@ -64,7 +64,7 @@ def fields(members, structs):
 
 
 print("""//! The shapes of the cold requests and of the responses that a mirror reads, printed by `generate_shapes.py`
-//! from the schemas of Kafka 4.3.1. Do not edit.
+//! from the schemas of Kafka 4.4.0. Do not edit.
 
 use super::shape::Kind::{Array, Bytes, Fixed, String, Struct};
 use super::shape::{Field, LATEST};

@@ -45,6 +45,7 @@ mod shapes;
 mod shared;
 pub mod tags;
 mod txn_markers;
+pub mod txn_offsets_by_id;
 mod wire;
 mod writer;
 

@@ -1,4 +1,4 @@
-//! Kafka 4.3 API versions that `kafka_protocol` lacks. Each is handled as the last version that the crate
+//! Kafka 4.4 API versions that `kafka_protocol` lacks. Each is handled as the last version that the crate
 //! supports, plus the added fields.
 //!
 //! - ListOffsets 11 has the layout of version 10. The only change is that it allows one more special
@@ -8,6 +8,8 @@
 //! - The WriteTxnMarkers 2 response is the same as version 1. The request is in `txn_markers`.
 //! - The AddRaftVoter 1 request specifies whether the response may be sent before the new voter set is
 //!   committed. The response is the same as version 0.
+//! - The DeleteGroups 3 request is the same as version 2. Each result of the response has an error message.
+//! - UnregisterController has the layout of UnregisterBroker, and uses its structs.
 
 use super::api::ApiKey;
 use super::header::RequestHeader;
@@ -15,12 +17,14 @@ use super::wire::{FrameReader, WireError};
 use super::writer::{EncodeError, ResponseFrame};
 use bytes::BytesMut;
 use kafka_protocol::messages::add_raft_voter_request::Listener;
-use kafka_protocol::messages::{AddRaftVoterRequest, DescribeLogDirsResponse};
+use kafka_protocol::messages::{AddRaftVoterRequest, DeleteGroupsResponse, DescribeLogDirsResponse};
 
 /// First version of AddRaftVoter whose request [`decode_add_raft_voter`] reads.
 pub(super) const ADD_RAFT_VOTER_FROM: i16 = 1;
 /// First version of DescribeLogDirs whose response [`encode_describe_log_dirs`] writes.
 pub(super) const DESCRIBE_LOG_DIRS_FROM: i16 = 5;
+/// First version of DeleteGroups whose response [`encode_delete_groups`] writes.
+pub(super) const DELETE_GROUPS_FROM: i16 = 3;
 
 /// Minimum encoded size of a listener: two empty strings, a port and no tagged fields.
 const LISTENER_BYTES_MIN: usize = 5;
@@ -31,6 +35,7 @@ pub(super) fn general_version(api: ApiKey, version: i16) -> i16 {
         ApiKey::ListOffsets => version.min(10),
         ApiKey::DescribeLogDirs => version.min(4),
         ApiKey::AddRaftVoter => version.min(0),
+        ApiKey::DeleteGroups => version.min(2),
         ApiKey::WriteTxnMarkers => version.min(1),
         _ => version,
     }
@@ -88,6 +93,24 @@ pub(super) fn encode_describe_log_dirs(
         writer.i64(directory.usable_bytes);
         let is_cordoned = false;
         writer.bool(is_cordoned);
+        writer.end_struct();
+    }
+    writer.end_struct();
+    writer.finish()
+}
+
+/// Writes a frame of version 3. Kafka sets the message only for errors of a topology description plugin.
+pub(super) fn encode_delete_groups(
+    header: &RequestHeader,
+    response: &DeleteGroupsResponse,
+) -> Result<ResponseFrame, EncodeError> {
+    let mut writer = header.response_writer(128);
+    writer.i32(response.throttle_time_ms);
+    writer.length(response.results.len());
+    for result in &response.results {
+        writer.string(&result.group_id);
+        writer.i16(result.error_code);
+        writer.nullable_string(None);
         writer.end_struct();
     }
     writer.end_struct();

@@ -14,7 +14,10 @@ use kafka_protocol::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest}
 pub(super) const BY_ID_FROM: i16 = 10;
 
 /// Minimum encoded size of a topic: an id, an empty array and no tagged fields.
-const TOPIC_BYTES_MIN: usize = 18;
+pub(super) const TOPIC_BYTES_MIN: usize = 18;
+
+/// Minimum encoded size of a committed partition: index, offset, epoch, a null and no tagged fields.
+pub(super) const PARTITION_BYTES_MIN: usize = 18;
 
 /// Reads the body of an OffsetCommit.
 pub(super) fn decode_commit(frame: &mut FrameReader) -> Result<OffsetCommitRequest, WireError> {
@@ -24,8 +27,7 @@ pub(super) fn decode_commit(frame: &mut FrameReader) -> Result<OffsetCommitReque
     let group_instance_id = frame.nullable_string()?;
     let topics = frame.array(TOPIC_BYTES_MIN, |frame| {
         let topic_id = frame.read(|reader| reader.uuid())?;
-        // Minimum size: index, offset, epoch, a null and no tagged fields.
-        let partitions = frame.array(18, commit_partition)?;
+        let partitions = frame.array(PARTITION_BYTES_MIN, commit_partition)?;
         frame.end_struct()?;
         Ok(OffsetCommitRequestTopic::default().with_topic_id(topic_id).with_partitions(partitions))
     })?;
@@ -38,7 +40,7 @@ pub(super) fn decode_commit(frame: &mut FrameReader) -> Result<OffsetCommitReque
         .with_topics(topics))
 }
 
-fn commit_partition(frame: &mut FrameReader) -> Result<OffsetCommitRequestPartition, WireError> {
+pub(super) fn commit_partition(frame: &mut FrameReader) -> Result<OffsetCommitRequestPartition, WireError> {
     let (index, offset, epoch) = frame.read(|reader| Ok((reader.i32()?, reader.i64()?, reader.i32()?)))?;
     let metadata = frame.nullable_string()?;
     frame.end_struct()?;

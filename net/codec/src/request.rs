@@ -16,6 +16,7 @@ use super::offsets_by_id;
 use super::produce::ProduceRequest;
 use super::shape::{ShapeError, check_request};
 use super::txn_markers::WriteTxnMarkersRequest;
+use super::txn_offsets_by_id;
 use super::wire::{FrameReader, WireError};
 use super::writer::ResponseFrame;
 use bytes::{Bytes, BytesMut};
@@ -168,6 +169,9 @@ macro_rules! requests {
                 ApiKey::OffsetCommit if version >= offsets_by_id::BY_ID_FROM => {
                     offsets_by_id::decode_commit(&mut frame).map(Request::OffsetCommit)
                 }
+                ApiKey::TxnOffsetCommit if version >= txn_offsets_by_id::BY_ID_FROM => {
+                    txn_offsets_by_id::decode(&mut frame).map(Request::TxnOffsetCommit)
+                }
                 ApiKey::OffsetFetch if version >= offsets_by_id::BY_ID_FROM => {
                     offsets_by_id::decode_fetch(&mut frame).map(Request::OffsetFetch)
                 }
@@ -209,6 +213,7 @@ requests! {
     DescribeQuorum(DescribeQuorumRequest),
     DescribeProducers(DescribeProducersRequest),
     UnregisterBroker(UnregisterBrokerRequest),
+    UnregisterController(UnregisterBrokerRequest),
     AddRaftVoter(AddRaftVoterRequest),
     RemoveRaftVoter(RemoveRaftVoterRequest),
     AlterReplicaLogDirs(AlterReplicaLogDirsRequest),

@@ -12,6 +12,7 @@ use super::header::RequestHeader;
 use super::modern::ModernResponse;
 use super::newer;
 use super::produce::ProduceResponse;
+use super::txn_offsets_by_id;
 use super::writer::{EncodeError, ResponseFrame};
 use kafka_protocol::messages;
 use kafka_protocol::protocol::Encodable;
@@ -90,6 +91,12 @@ macro_rules! responses {
                 Response::DescribeLogDirs(response) if header.api_version >= newer::DESCRIBE_LOG_DIRS_FROM => {
                     newer::encode_describe_log_dirs(header, &response)
                 }
+                Response::DeleteGroups(response) if header.api_version >= newer::DELETE_GROUPS_FROM => {
+                    newer::encode_delete_groups(header, &response)
+                }
+                Response::TxnOffsetCommit(response) if header.api_version >= txn_offsets_by_id::BY_ID_FROM => {
+                    txn_offsets_by_id::encode(header, &response)
+                }
                 $(Response::$name(response) => encode_cold(header, &response),)*
                 $(Response::$plain(response) => encode_cold(header, &response),)*
             }
@@ -128,6 +135,7 @@ responses! {
     ListPartitionReassignments(ListPartitionReassignmentsResponse),
     DescribeProducers(DescribeProducersResponse),
     UnregisterBroker(UnregisterBrokerResponse),
+    UnregisterController(UnregisterBrokerResponse),
     AddRaftVoter(AddRaftVoterResponse),
     RemoveRaftVoter(RemoveRaftVoterResponse),
     AlterReplicaLogDirs(AlterReplicaLogDirsResponse),

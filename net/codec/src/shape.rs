@@ -104,7 +104,7 @@ pub(super) fn request_shape(api: ApiKey) -> Option<&'static [Field]> {
         ApiKey::ListPartitionReassignments => shapes::LIST_PARTITION_REASSIGNMENTS,
         ApiKey::DescribeQuorum => shapes::DESCRIBE_QUORUM,
         ApiKey::DescribeProducers => shapes::DESCRIBE_PRODUCERS,
-        ApiKey::UnregisterBroker => shapes::UNREGISTER_BROKER,
+        ApiKey::UnregisterBroker | ApiKey::UnregisterController => shapes::UNREGISTER_BROKER,
         ApiKey::AddRaftVoter => shapes::ADD_RAFT_VOTER,
         ApiKey::RemoveRaftVoter => shapes::REMOVE_RAFT_VOTER,
         ApiKey::AlterReplicaLogDirs => shapes::ALTER_REPLICA_LOG_DIRS,

@@ -1,5 +1,5 @@
 //! The shapes of the cold requests and of the responses that a mirror reads, printed by `generate_shapes.py`
-//! from the schemas of Kafka 4.3.1. Do not edit.
+//! from the schemas of Kafka 4.4.0. Do not edit.
 
 use super::shape::Kind::{Array, Bytes, Fixed, String, Struct};
 use super::shape::{Field, LATEST};
@@ -611,7 +611,7 @@ pub(super) static TXN_OFFSET_COMMIT: &[Field] = &[
     Field::new("GroupId", 0, LATEST, String),
     Field::new("ProducerId", 0, LATEST, Fixed(8)),
     Field::new("ProducerEpoch", 0, LATEST, Fixed(2)),
-    Field::new("GenerationId", 3, LATEST, Fixed(4)),
+    Field::new("GenerationIdOrMemberEpoch", 3, LATEST, Fixed(4)),
     Field::new("MemberId", 3, LATEST, String),
     Field::new("GroupInstanceId", 3, LATEST, String).nullable(3, LATEST),
     Field::new(
@@ -619,7 +619,8 @@ pub(super) static TXN_OFFSET_COMMIT: &[Field] = &[
         0,
         LATEST,
         Array(&Struct(&[
-            Field::new("Name", 0, LATEST, String),
+            Field::new("Name", 0, 5, String),
+            Field::new("TopicId", 6, LATEST, Fixed(16)),
             Field::new(
                 "Partitions",
                 0,

@@ -19,6 +19,7 @@ func main() {
 	scenarios := map[string]func(context.Context, string){
 		"roundtrip":           roundtrip,
 		"groups":              groups,
+		"resume":              resume,
 		"members":             members,
 		"admin":               admin,
 		"compacted":           compacted,

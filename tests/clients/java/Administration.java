@@ -19,6 +19,7 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.TopicPartitionReplica;
 import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.errors.ControllerIdNotRegisteredException;
 import org.apache.kafka.common.errors.InvalidConfigurationException;
 import org.apache.kafka.common.errors.InvalidPartitionsException;
 import org.apache.kafka.common.errors.InvalidReplicationFactorException;
@@ -55,6 +56,9 @@ final class Administration {
         Checks.check(!described.clusterId().get().isEmpty(), "cluster id");
         Checks.check(!described.nodes().get().isEmpty() && described.controller().get() != null, "nodes and controller");
         Checks.check(admin.describeFeatures().featureMetadata().get() != null, "features");
+        Checks.refused(ControllerIdNotRegisteredException.class, () -> admin.unregisterController(99).all().get());
+        int active = admin.describeMetadataQuorum().quorumInfo().get().leaderId();
+        Checks.refused(InvalidRequestException.class, () -> admin.unregisterController(active).all().get());
         Checks.step("describe cluster");
     }
 

@@ -21,9 +21,9 @@ import org.apache.kafka.coordinator.group.assignor.UniformAssignor;
 import org.apache.kafka.coordinator.group.modern.Assignment;
 import org.apache.kafka.coordinator.group.modern.GroupSpecImpl;
 import org.apache.kafka.coordinator.group.modern.MemberSubscriptionAndAssignmentImpl;
-import org.apache.kafka.coordinator.group.streams.assignor.AssignmentMemberSpec;
+import org.apache.kafka.coordinator.group.streams.assignor.MemberMetadataAndStateImpl;
 import org.apache.kafka.coordinator.group.streams.assignor.StickyTaskAssignor;
-import org.apache.kafka.coordinator.group.streams.assignor.TopologyDescriber;
+import org.apache.kafka.coordinator.group.api.streams.assignor.TopologyDescriber;
 
 /** {@code assignors FILE}: replaces the cases in a file of JSON by what the assignors of Kafka's broker make of them. */
 final class Assignors {
@@ -87,13 +87,13 @@ final class Assignors {
     }
 
     private static Object tasks(Case one) {
-        Map<String, AssignmentMemberSpec> members = new TreeMap<>();
+        Map<String, MemberMetadataAndStateImpl> members = new TreeMap<>();
         for (Member member : one.members) {
             String name = "member-" + (100 + members.size());
-            members.put(name, new AssignmentMemberSpec(
-                    Optional.empty(), Optional.empty(), byTopic(member, String::valueOf), Map.of(), Map.of(), name, Map.of(), Map.of(), Map.of()));
+            members.put(name, new MemberMetadataAndStateImpl(
+                    Optional.empty(), Optional.empty(), name, Map.of(), byTopic(member, String::valueOf), Map.of(), Map.of(), Map.of(), Map.of()));
         }
-        var given = new StickyTaskAssignor().assign(new org.apache.kafka.coordinator.group.streams.assignor.GroupSpecImpl(members, Map.of()), one).members();
+        var given = new StickyTaskAssignor().assign(new org.apache.kafka.coordinator.group.streams.assignor.GroupSpecImpl(members, org.apache.kafka.coordinator.group.streams.assignor.AssignmentConfigsImpl.DEFAULT), one).members();
         return members.keySet().stream().map(name -> slots(given.get(name).activeTasks(), Integer::parseInt)).toList();
     }
 

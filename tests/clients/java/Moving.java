@@ -10,7 +10,9 @@ import java.util.Properties;
 import java.util.TreeSet;
 import java.util.function.Consumer;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.FeatureUpdate;
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.admin.UpdateFeaturesOptions;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
@@ -41,10 +43,40 @@ final class Moving {
     }
 
     public static void main(String[] arguments) throws Exception {
-        if (arguments[0].equals("before")) {
-            before(arguments[1], Path.of(arguments[2]), Path.of(arguments[3]));
-        } else {
-            after(arguments[1], Integer.parseInt(arguments[2]), Integer.parseInt(arguments[3]));
+        switch (arguments[0]) {
+            case "before" -> before(arguments[1], Path.of(arguments[2]), Path.of(arguments[3]));
+            case "pay" -> payWithOldTransactions(arguments[1]);
+            case "resume" -> resume(arguments[1], arguments[2], arguments[3]);
+            default -> after(arguments[1], Integer.parseInt(arguments[2]), Integer.parseInt(arguments[3]));
+        }
+    }
+
+    /** Lowers transaction.version to 1, and commits ten transactions beside ten aborted ones. */
+    private static void payWithOldTransactions(String bootstrap) throws Exception {
+        try (Admin admin = Admin.create(Checks.configs(bootstrap))) {
+            var lower = new FeatureUpdate((short) 1, FeatureUpdate.UpgradeType.SAFE_DOWNGRADE);
+            admin.updateFeatures(Map.of("transaction.version", lower), new UpdateFeaturesOptions()).all().get();
+            Checks.eventually("the feature is lowered", () -> admin.describeFeatures().featureMetadata().get()
+                    .finalizedFeatures().get("transaction.version").maxVersionLevel() == 1);
+        }
+        try (var one = payer(bootstrap, "one"); var two = payer(bootstrap, "two")) {
+            for (int round = 0; round < 10; round++) {
+                pay(List.of(one, two), round);
+            }
+        }
+    }
+
+    /** Prints the first offset that a group gets. The group's name begins with its protocol. */
+    private static void resume(String bootstrap, String topic, String group) throws Exception {
+        var configs = Checks.configs(bootstrap, "group.id", group, "group.protocol", group.split("-")[0],
+                "auto.offset.reset", "earliest", "max.poll.records", 1);
+        try (var consumer = new KafkaConsumer<>(configs, new StringDeserializer(), new StringDeserializer())) {
+            consumer.subscribe(List.of(topic));
+            Checks.eventually("a record arrives", () -> {
+                var records = consumer.poll(Duration.ofMillis(200));
+                records.forEach(found -> System.out.println("resumed at " + found.offset()));
+                return !records.isEmpty();
+            });
         }
     }
 

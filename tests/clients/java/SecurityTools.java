@@ -4,7 +4,7 @@
  */
 final class SecurityTools {
     private static final String ACLS = "AclCommand";
-    private static final String CONFIGS = "kafka.admin.ConfigCommand";
+    private static final String CONFIGS = "ConfigCommand";
 
     private final Tools tools;
     private final String user = Checks.unique("tools");

@@ -18,7 +18,7 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 /** KafkaShareConsumer, and kafka-share-groups. */
 final class ShareGroups {
     private static final String TOOL = "consumer.group.ShareGroupCommand";
-    private static final String CONFIGS = "kafka.admin.ConfigCommand";
+    private static final String CONFIGS = "ConfigCommand";
 
     private final String bootstrap;
     private final Tools tools;
@@ -42,6 +42,7 @@ final class ShareGroups {
     static void run(String bootstrap, String[] arguments) throws Exception {
         try (Admin admin = Admin.create(Checks.configs(bootstrap))) {
             new ShareGroups(bootstrap, admin).twoMembers();
+            new ShareGroups(bootstrap, admin).deadLetters(admin);
             new ShareGroups(bootstrap, admin).administered(admin);
         }
     }
@@ -95,6 +96,36 @@ final class ShareGroups {
         }
         deliveries.forEach((offset, counts) -> Checks.equal(counts, offset == 7 ? List.of(1, 2, 3, 4, 5) : List.of(1), "deliveries of " + offset));
         Checks.step("two members of one partition accept, release and reject");
+    }
+
+    private void deadLetters(Admin admin) throws Exception {
+        String topic = "dlq." + name;
+        var allowed = Map.of("errors.deadletterqueue.group.enable", "true");
+        admin.createTopics(List.of(new NewTopic(topic, 1, Checks.REPLICAS).configs(allowed))).all().get();
+        tools.refused("__", CONFIGS, "--group", name, "--alter", "--add-config", "errors.deadletterqueue.topic.name=__dlq");
+        tools.ok(CONFIGS, "--group", name, "--alter", "--add-config",
+                "errors.deadletterqueue.topic.name=" + topic + ",errors.deadletterqueue.copy.record.enable=true");
+        Function<Long, AcknowledgeType> verdict = offset ->
+                offset == 7 ? AcknowledgeType.RELEASE : offset == 8 ? AcknowledgeType.REJECT : AcknowledgeType.ACCEPT;
+        var text = new StringDeserializer();
+        List<String> letters = new ArrayList<>();
+        try (var member = member(); var reader = new KafkaConsumer<>(Checks.configs(bootstrap, "auto.offset.reset", "earliest"), text, text)) {
+            reader.assign(List.of(new TopicPartition(topic, 0)));
+            Checks.eventually("both records are in the dead-letter topic", () -> {
+                work(member, verdict);
+                for (var letter : reader.poll(Duration.ofMillis(50))) {
+                    StringBuilder line = new StringBuilder(letter.value());
+                    letter.headers().forEach(header -> line.append(" " + header.key() + "=" + text.deserialize(topic, header.value())));
+                    letters.add(line.toString());
+                }
+                return letters.size() >= 2;
+            });
+        }
+        String form = "%d __dlq.errors.topic=" + name + " __dlq.errors.partition=0 __dlq.errors.offset=%1$d __dlq.errors.group=" + name
+                + " __dlq.errors.delivery.count=%d __dlq.errors.message=Offset %s.";
+        var expected = List.of(form.formatted(8, 1, "rejected by client"), form.formatted(7, 5, "delivery count exceeded the threshold"));
+        Checks.equal(letters, expected, "the dead letters");
+        Checks.step("a rejected record and an exhausted one reach the dead-letter topic");
     }
 
     private void standsAt(Object start, int lag) throws Exception {

@@ -4,6 +4,7 @@ import java.util.Properties;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Function;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.DescribeStreamsGroupsOptions;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.Serdes;
@@ -41,11 +42,14 @@ final class StreamsGroups {
             count(bootstrap, 2);
             Checks.eventually("each knows where the other answers queries", () ->
                     one.metadataForAllStreamsClients().size() == 2 && other.metadataForAllStreamsClients().size() == 2);
-            tools.ok("kafka.admin.ConfigCommand", "--group", NAME, "--alter", "--add-config", "streams.num.standby.replicas=1");
+            tools.ok("ConfigCommand", "--group", NAME, "--alter", "--add-config", "streams.num.standby.replicas=1");
             Checks.eventually("each state has a copy", () -> tasks(one, ThreadMetadata::standbyTasks) + tasks(other, ThreadMetadata::standbyTasks) == 4);
             Tools.contains(tools.ok(TOOL, "--describe", "--group", NAME, "--members"), "STANDBY");
             Tools.contains(tools.ok(TOOL, "--describe", "--group", NAME, "--state"), "Stable");
             Tools.contains(tools.ok(TOOL, "--describe", "--group", NAME), internal.get(1));
+            var withTopology = new DescribeStreamsGroupsOptions().includeTopologyDescription(true);
+            var described = admin.describeStreamsGroups(List.of(NAME), withTopology).all().get().get(NAME);
+            Checks.equal(described.topologyDescriptionStatus().name(), "NOT_STORED", "the topology description");
             Tools.contains(tools.ok("GroupsCommand", "--list", "--streams"), NAME);
             Checks.step("a second instance, standby tasks");
 

@@ -9,7 +9,7 @@ import java.util.List;
 import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import org.apache.kafka.clients.producer.ProducerRecord;
-import org.apache.kafka.common.utils.Exit;
+import org.apache.kafka.common.utils.internals.Exit;
 
 /**
  * Kafka's console tools, each through its own main method as its shell script calls it, all in one JVM (a start of a JVM
@@ -196,7 +196,7 @@ final class Tools {
     }
 
     private void configs() throws Exception {
-        String config = "kafka.admin.ConfigCommand";
+        String config = "ConfigCommand";
         String[] entity = {"--entity-type", "topics", "--entity-name", topic};
         contains(ok(config, with(entity, "--alter", "--add-config", "max.message.bytes=123456")), "Completed updating config");
         until("the config is set", text -> text.contains("max.message.bytes=123456"), config, with(entity, "--describe"));
@@ -278,7 +278,7 @@ final class Tools {
     /** A throttled move as the documentation advises it: set, seen, and taken back by --verify. */
     private void reassignment() throws Exception {
         String tool = "reassign.ReassignPartitionsCommand";
-        String config = "kafka.admin.ConfigCommand";
+        String config = "ConfigCommand";
         String[] entity = {"--entity-type", "topics", "--entity-name", topic};
         String[] broker = {"--entity-type", "brokers", "--entity-name", "1"};
         int[] fewer = IntStream.rangeClosed(1, Math.max(1, Checks.REPLICAS - 1)).toArray();

@@ -22,7 +22,7 @@ struct Arguments {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// Run only this scenario group (one node: loads, long, transactions, tls, rebalance, heartbeats, queue,
-    /// steady, partitions, start, topics, restart, compaction, tiered, s3; three nodes: loads, long,
+    /// steady, partitions, start, topics, restart, compaction, tiered, mirror, s3; three nodes: loads, long,
     /// transactions, large, faults, topics, tiered).
     #[arg(long)]
     only: Option<String>,

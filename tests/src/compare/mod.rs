@@ -10,6 +10,7 @@
 //! - [`produce`]: the produce loads
 //! - [`one`] and [`three`]: the other scenarios, for one node and for three nodes
 //! - `tiered`: the scenarios of tiered storage
+//! - `mirror`: mirror topics and MirrorMaker 2
 //! - `disk`: the performance of the raw disk, without a broker
 //! - [`table`]: medians, ratios and targets
 //!
@@ -23,6 +24,7 @@ mod disk;
 mod groups;
 mod java;
 pub mod loads;
+mod mirror;
 pub mod one;
 pub mod produce;
 pub mod secured;

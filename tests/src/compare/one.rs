@@ -33,6 +33,7 @@ pub fn groups() -> Vec<Group> {
         Group { name: "restart", run: Run::Fresh(restart) },
         Group { name: "compaction", run: Run::Fresh(compaction::run) },
         Group { name: "tiered", run: Run::Own(super::tiered::on_directory) },
+        Group { name: "mirror", run: Run::Own(super::mirror::from_kafka) },
         Group { name: "s3", run: Run::Own(super::tiered::on_s3) },
     ]
 }

@@ -139,7 +139,12 @@ impl World {
                 }
             }
         }
-        if waiting || !self.moved_is_checked()? || !self.rights_are_known()? || !self.mirrors_are_checked()? {
+        if waiting
+            || !self.moved_is_checked()?
+            || !self.rights_are_known()?
+            || !self.mirrors_are_checked()?
+            || !self.dead_letters_are_checked()?
+        {
             return Ok(());
         }
         self.model.settled();

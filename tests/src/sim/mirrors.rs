@@ -41,6 +41,9 @@ pub(super) const TOPICS: [&str; 3] = ["mirror-0", "mirror-1", "mirror-2"];
 
 const SOURCE: &str = "source";
 
+/// An append is misplaced only if an earlier one took effect late, so this many in a row are a violation.
+const MISPLACED_MAX: u32 = 50;
+
 /// An in-flight request. The first number is the topic's index, and the second the node's.
 #[derive(Clone, Debug)]
 pub enum MirrorAsk {
@@ -75,6 +78,8 @@ struct Fetcher {
 struct Mirror {
     source: SourceLog,
     fetchers: BTreeMap<usize, Fetcher>,
+    /// Number of consecutive appends that did not begin at the log end.
+    misplaced: u32,
     is_promotion_requested: bool,
     is_writing: bool,
     /// The offsets of the client's acknowledged records, in the order of their sequence numbers.
@@ -286,7 +291,20 @@ impl World {
                 if outcomes.iter().all(|outcome| outcome.error == ErrorCode::None) =>
             {
                 self.count("mirrored appends");
+                self.mirrors.topics[topic].misplaced = 0;
                 self.fetcher(topic, node).is_asking = false;
+            }
+            (MirrorAsk::Append(topic, node), Reply::Produce(outcomes))
+                if outcomes[0].error == ErrorCode::OffsetOutOfRange =>
+            {
+                self.mirror_not_decided(&MirrorAsk::Append(topic, node));
+                self.mirrors.topics[topic].misplaced += 1;
+                if self.mirrors.topics[topic].misplaced > MISPLACED_MAX {
+                    return Err(format!(
+                        "{}: the mirrored batches never begin at the log end",
+                        TOPICS[topic]
+                    ));
+                }
             }
             (MirrorAsk::Write(topic), Reply::Produce(outcomes)) => {
                 return self.mirror_written(topic, &outcomes[0]);

@@ -14,7 +14,7 @@ use super::setup::RunPlan;
 use super::world::Report;
 
 /// Each feature, with the report counter that shows it was used.
-const FEATURES: [(&str, &str); 20] = [
+const FEATURES: [(&str, &str); 21] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
     ("direct writes", "batches placed"),
@@ -35,6 +35,7 @@ const FEATURES: [(&str, &str); 20] = [
     ("tiered storage", "objects read"),
     ("backups in the store", "restores checked"),
     ("mirror topics", "mirrored appends"),
+    ("dead-letter topics", "dead letters"),
 ];
 
 /// Each fault, with its report counters. The fault occurred if any of these counters is above zero.
@@ -94,6 +95,7 @@ impl RunPlan {
             tiers: draw(0.3),
             store_faults: draw(0.8),
             mirrors: draw(0.4),
+            dead_letters: draw(0.5),
             ..all
         }
     }

@@ -51,6 +51,7 @@ mod churn;
 mod clients;
 mod compacted;
 mod consumers;
+mod dead_letters;
 mod disk;
 mod door;
 mod faults;

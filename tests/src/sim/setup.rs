@@ -144,6 +144,8 @@ pub struct RunPlan {
     pub rights: bool,
     /// The run has a consumer group that uses the new protocol, and a share group.
     pub groups: bool,
+    /// With `groups`: members reject some records, and the share group has a dead-letter topic.
+    pub dead_letters: bool,
     /// With `groups`: use a streams group instead of the consumer group.
     pub streams: bool,
     /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
@@ -195,6 +197,7 @@ impl RunPlan {
             incident: None,
             rights: false,
             groups: false,
+            dead_letters: false,
             streams: false,
             migrates: false,
             crash_at_steps: None,

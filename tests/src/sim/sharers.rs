@@ -4,8 +4,8 @@
 //!
 //! - No record is delivered twice with the same delivery count, more often than the delivery limit, or after
 //!   it was accepted.
-//! - The share group's start offset passes a record only if a member has accepted the record or its delivery
-//!   attempts are used up. Attempts whose responses were lost count too.
+//! - The share group's start offset passes a record only if a member has accepted or rejected the record, or its
+//!   delivery attempts are used up. Attempts whose responses were lost count too.
 //! - At the end, the start offset has passed all records. The share group is then deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,9 +28,10 @@ use rand::Rng;
 
 use super::clients::{Asked, Target};
 use super::consumers::SESSION_US;
+use super::dead_letters::{self, DeadLetters};
 use super::setup::{WALL_START_MS, node_number};
 use super::world::{Phase, World};
-use crate::groups::{ACCEPT, FROM_START, RELEASE};
+use crate::groups::{ACCEPT, FROM_START, REJECT, RELEASE};
 use crate::topics::{GROUP_RESOURCE, alteration, text};
 
 /// Name of both the topic and the share group.
@@ -38,7 +39,9 @@ pub const TOPIC: &str = "queue";
 pub const PARTITIONS: usize = 4;
 pub const ASK_MS: u64 = 10_000;
 /// Number of partitions that receive records, starting from partition 0.
-const USED: usize = 2;
+pub(super) const USED: usize = 2;
+/// The value of every record.
+pub(super) const VALUE: &[u8] = &[b'j'; 100];
 const BATCH_RECORDS: i64 = 3;
 const WRITE_TIMEOUT_US: u64 = 1_000_000;
 
@@ -62,7 +65,8 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
         ("share.coordinator.write.timeout.ms", WRITE_TIMEOUT_US / 1_000),
     ];
     let quick = crate::groups::QUICK.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-    quick.chain(own.map(|(name, value)| (name.to_owned(), value.to_string())))
+    let creates = ("errors.deadletterqueue.auto.create.topics.enable".to_owned(), "true".to_owned());
+    quick.chain(own.map(|(name, value)| (name.to_owned(), value.to_string()))).chain([creates])
 }
 
 /// The members, and what they have seen.
@@ -70,27 +74,29 @@ pub fn configs() -> impl Iterator<Item = (String, String)> {
 pub struct ShareConsumers {
     /// The offsets that each member has acquired in its partition. `None` while its request is in flight.
     hands: BTreeMap<usize, Option<Vec<i64>>>,
-    partitions: [Partition; USED],
+    pub(super) partitions: [Partition; USED],
+    pub(super) letters: DeadLetters,
     is_making: bool,
     is_assigned: bool,
     is_deleted: bool,
 }
 
 #[derive(Debug, Default)]
-struct Partition {
-    records: BTreeMap<i64, Record>,
+pub(super) struct Partition {
+    pub(super) records: BTreeMap<i64, Record>,
     start: i64,
     /// Number of fetches whose outcome is unknown. Each may have acquired records that no member received.
     lost_count: usize,
 }
 
 #[derive(Debug, Default)]
-struct Record {
-    counts: BTreeSet<i16>,
+pub(super) struct Record {
+    pub(super) counts: BTreeSet<i16>,
     /// The value of the partition's `lost_count` when this record was produced or last delivered.
     lost_before: usize,
-    may_be_accepted: bool,
-    accepted_us: Option<u64>,
+    pub(super) may_be_accepted: bool,
+    may_be_rejected: bool,
+    pub(super) accepted_us: Option<u64>,
 }
 
 /// A request from a share group member.
@@ -104,6 +110,8 @@ pub enum ShareConsumerRequest {
     Fetch(usize, Vec<i64>, usize),
     /// A request to the group coordinator.
     Group,
+    /// The final read of the dead-letter topic.
+    DeadLetters,
 }
 
 impl World {
@@ -123,8 +131,12 @@ impl World {
                 return snapshot.topic(TOPIC).map(|topic| topic.id);
             }
             None => {
-                let configs =
-                    [FROM_START, ("share.delivery.count.limit", &self.deliveries_max().to_string())];
+                let limit = self.deliveries_max().to_string();
+                let mut configs = vec![FROM_START, ("share.delivery.count.limit", &limit)];
+                if self.plan.dead_letters {
+                    configs.push(("errors.deadletterqueue.topic.name", dead_letters::TOPIC));
+                    configs.push(("errors.deadletterqueue.copy.record.enable", "true"));
+                }
                 ControllerRequest::IncrementalAlterConfigs(alteration(GROUP_RESOURCE, TOPIC, &configs))
             }
             Some(TOPIC) => {
@@ -183,7 +195,7 @@ impl World {
     fn enqueue(&mut self, partition: usize, to: Target) {
         let mut batch = BatchBuilder::new();
         for _ in 0..BATCH_RECORDS {
-            batch.push(WALL_START_MS, None, Some(&[b'j'; 100]));
+            batch.push(WALL_START_MS, None, Some(VALUE));
         }
         let item = ProduceItem {
             group: to.group,
@@ -206,10 +218,13 @@ impl World {
                 _ if offset % 16 == 5 => RELEASE,
                 0..2 if self.phase == Phase::Work => continue,
                 2..4 => RELEASE,
+                4..6 if self.plan.dead_letters => REJECT,
                 _ => ACCEPT,
             };
             accepted.extend((kind == ACCEPT).then_some(offset));
-            partition.records.entry(offset).or_default().may_be_accepted |= kind == ACCEPT;
+            let record = partition.records.entry(offset).or_default();
+            record.may_be_accepted |= kind == ACCEPT;
+            record.may_be_rejected |= kind == REJECT;
             acknowledged.push(Acknowledgement {
                 first_offset: offset,
                 last_offset: offset,
@@ -251,7 +266,9 @@ impl World {
                 self.sharers.hands.remove(member);
                 self.sharers.partitions[member % USED].lost_count += 1;
             }
-            ShareConsumerRequest::Produce(..) | ShareConsumerRequest::Group => {}
+            ShareConsumerRequest::Produce(..)
+            | ShareConsumerRequest::Group
+            | ShareConsumerRequest::DeadLetters => {}
         }
     }
 
@@ -281,6 +298,9 @@ impl World {
                     partition.records.entry(offset).or_default().accepted_us.get_or_insert(now_us);
                 }
                 self.delivered(member, asked_us, lost_before, &rows[0])?;
+            }
+            (ShareConsumerRequest::DeadLetters, Reply::Fetch(outcomes)) => {
+                self.dead_letters_read(&outcomes[0])?
             }
             (_, Reply::Group(response)) => match *response {
                 GroupResponse::Modern(ModernResponse::ShareGroupHeartbeat(answer)) => {
@@ -351,7 +371,9 @@ impl World {
         partition.start = partition.start.max(row.start_offset);
         let is_lost = |record: &Record| {
             let seen = record.counts.last().map_or(0, |count| *count as usize);
-            !record.may_be_accepted && seen + under_way + partition.lost_count - record.lost_before < limit
+            !record.may_be_accepted
+                && !record.may_be_rejected
+                && seen + under_way + partition.lost_count - record.lost_before < limit
         };
         let lost = partition.records.range(..partition.start).find(|(_, record)| is_lost(record));
         lost.map_or(Ok(()), |lost| {

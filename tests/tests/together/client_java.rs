@@ -1,4 +1,4 @@
-//! Runs Kafka's unmodified 4.3.1 Java clients and console tools against a real broker. The checks are in
+//! Runs Kafka's unmodified 4.4.0 Java clients and console tools against a real broker. The checks are in
 //! `tests/clients/java`, with one class per scenario.
 
 use chronik_tests::broker::Broker;

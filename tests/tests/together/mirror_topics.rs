@@ -7,10 +7,13 @@ use std::time::Duration;
 use chronik_net::codec::ErrorCode;
 use chronik_tests::broker::{self, Broker, server_binary};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::groups::{ACCEPT, FROM_START, ShareTestMember, init_share_group};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, idempotent_batch, now_ms};
 use chronik_tests::store::{TIERED, list_offset, wait_until_remote};
-use chronik_tests::topics::{alter, alter_code, create, delete, delete_records, try_delete_records};
+use chronik_tests::topics::{
+    alter, alter_code, alter_group, create, delete, delete_records, try_delete_records,
+};
 use chronik_tests::transactions::{Writer, position};
 use chronik_tests::wire::Connection;
 use chronik_tests::{http, lock, paths, stored};
@@ -368,6 +371,56 @@ fn a_promotion_of_all_topics_leaves_no_topic_and_no_group_behind() {
     assert!(succeeds(here, "promote --all").contains("promoted 3 topics"));
     assert!(succeeds(here, "verify --all").ends_with("no difference in 4 records\n"));
     assert_eq!(committed(here, "readers"), [1]);
+}
+
+#[test]
+fn a_share_group_continues_at_its_start_offset_unless_it_has_run_here() {
+    let _machine = lock::machine_shared();
+    let options = || broker::Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1");
+    let source = Broker::start_with("share-source", options());
+    let mirror = mirror_of("share-mirror", &source.address(), options());
+    let accept = |node: &Broker, topic, last| {
+        alter_group(&mut node.connect(), topic, &[FROM_START]);
+        init_share_group(&[node.address()], topic, topic, 1);
+        let mut member = ShareTestMember::new(&node.address(), topic, "one");
+        assert_eq!((member.take(4), member.say(&[(0, last, ACCEPT)])), (vec![(0, 3, 1)], 0));
+    };
+    for topic in ["waits", "early"] {
+        create(&mut source.connect(), topic, 1, &[]);
+        produce(&mut source.connect(), topic, 0, &["a", "b", "c", "d"]);
+        accept(&source, topic, 1);
+    }
+    let here = &mirror.address();
+    succeeds(here, "start old --topic .* --group .*");
+    succeeds(here, "status --wait");
+    accept(&mirror, "early", 2);
+    assert!(succeeds(here, "promote --all").contains("\"early\" has already run here"));
+    assert_eq!(ShareTestMember::new(here, "waits", "two").take(4), [(2, 3, 1)]);
+    assert_eq!(ShareTestMember::new(here, "early", "two").take(4), [(3, 3, 2)]);
+}
+
+#[test]
+fn two_clusters_that_mirror_each_other_make_no_loop() {
+    let _machine = lock::machine_shared();
+    let mut nodes = ["one", "other"].map(Broker::start);
+    nodes.iter_mut().for_each(Broker::stop_cleanly);
+    let [one, other] = [(0, 1), (1, 0)].map(|(own, source)| {
+        let options = broker::Options { tables: table(&nodes[source].address()), ..Default::default() };
+        let mut node = Broker::prepare("mutual", options).on_port_of(&nodes[own]);
+        node.restart();
+        node
+    });
+    create(&mut one.connect(), "orders", 1, &[]);
+    produce(&mut one.connect(), "orders", 0, &["a"]);
+    succeeds(&other.address(), "start old --topic .*");
+    let (_, output) = server(&one.address(), "mirror start old --topic .*");
+    assert!(output.contains("already has a topic of that name"), "{output}");
+    produce(&mut one.connect(), "orders", 0, &["b"]);
+    for node in [&other, &one] {
+        eventually("each record is there once", TIMEOUT, || {
+            records(&mut node.connect(), "orders", 0).len() == 2
+        });
+    }
 }
 
 #[test]

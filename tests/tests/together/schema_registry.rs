@@ -1,5 +1,5 @@
 //! A schema registry stores its schemas in a topic. They must survive kill -9 of both the registry and the
-//! broker, with the same ids.
+//! broker, and a move to another cluster, with the same ids.
 
 use chronik_tests::broker::Broker;
 use chronik_tests::process::{Process, free_port, soon};
@@ -98,7 +98,11 @@ fn schemas_outlive_registry_and_broker() {
     // The journal may have one more write at its end, which was in flight when the registry was killed.
     assert!(journal(&broker).starts_with(&before), "the broker has kept the journal");
 
-    let registry = Registry::start(&broker, directory.path().join("second.log"));
+    let moved = super::mirror_topics::mirror_of("schema-mirror", &broker.address(), Default::default());
+    for command in ["start old --topic .*", "promote --all"] {
+        super::mirror_topics::succeeds(&moved.address(), command);
+    }
+    let registry = Registry::start(&moved, directory.path().join("second.log"));
     for (id, field) in [(&first, "count"), (&other, "price")] {
         let found = registry.ask("GET", &format!("/schemas/ids/{id}"), "");
         let text = found["schema"].as_str().expect("the schema is a string");

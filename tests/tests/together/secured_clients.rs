@@ -118,7 +118,7 @@ fn no_secrets(cluster: &mut Secured, certificate: &Files) {
         told.push((path.to_owned(), cluster.admin_page(1, path)));
     }
     if Toolchain::Java.ready() {
-        let mut configs = chronik_tests::program::java_class("kafka.admin.ConfigCommand");
+        let mut configs = chronik_tests::program::java_class("org.apache.kafka.tools.ConfigCommand");
         configs.args(["--bootstrap-server", &cluster.address(1, Listener::Clients), "--command-config"]);
         configs.arg(cluster.admin_properties()).args(["--entity-type", "brokers", "--entity-name", "1"]);
         told.push((

@@ -117,7 +117,7 @@ fn documented_commands_enable_write_caching() {
     assert!(is_on());
     alter(&mut broker.connect(), "clicks", &[("write.caching", "false")]);
     assert!(!is_on());
-    run(altered, java_class("kafka.admin.ConfigCommand").args(arguments(altered)));
+    run(altered, java_class("org.apache.kafka.tools.ConfigCommand").args(arguments(altered)));
     assert!(is_on());
 }
 

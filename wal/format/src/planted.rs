@@ -177,6 +177,10 @@ pub enum Bug {
     SourceEpochKept,
     /// A group offset is copied although the group has run here.
     MirrorRewindsGroup,
+    /// A record is written to the dead-letter topic before its state is committed.
+    DeadLetterEarly,
+    /// A record is archived although its write to the dead-letter topic has failed temporarily.
+    DeadLetterNotRepeated,
 }
 
 #[cfg(debug_assertions)]

@@ -56,11 +56,7 @@ impl GroupCoordinator {
         beat: &ConsumerHeartbeat,
     ) -> Result<GroupHeartbeatResponse, Fault> {
         let owned: Option<Units> = beat.owned.as_ref().map(|list| units(list, Source::Topic).collect());
-        match &beat.instance_id {
-            Some(instance_id) if beat.member_epoch == 0 => self.succeed(group, instance_id, id, false)?,
-            Some(instance_id) => group.identify(id, Some(instance_id)).map(drop)?,
-            None => {}
-        }
+        self.check_instance(group, id, beat.instance_id.as_deref(), beat.member_epoch)?;
         group.admit(id, beat.member_epoch, owned.as_ref())?;
         let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), beat.rebalance_timeout_ms);
         profile.classic = None;
@@ -78,6 +74,21 @@ impl GroupCoordinator {
         let names_topics = beat.topic_names.is_some() || beat.topic_regex.is_some();
         let is_full = beat.rebalance_timeout_ms != -1 && names_topics && owned.is_some();
         Ok(self.heartbeat_answer(group, id, has_news || is_full, beat.member_epoch))
+    }
+
+    /// Lets a joining static member take over its instance id, and checks that any other one holds it.
+    pub(super) fn check_instance(
+        &mut self,
+        group: &mut ModernGroup,
+        id: &Name,
+        instance_id: Option<&str>,
+        epoch: i32,
+    ) -> Result<(), Fault> {
+        match instance_id {
+            Some(instance_id) if epoch == 0 => self.succeed(group, instance_id, id, false),
+            Some(_) => Ok(group.identify(id, instance_id).map(drop)?),
+            None => Ok(()),
+        }
     }
 
     /// Replaces the member that holds an instance id with a new member, which inherits the old member's

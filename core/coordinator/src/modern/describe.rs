@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use chronik_net_codec::modern::{
-    Assignment, ConsumerMember, DescribedGroup, DescribedStreamsGroup, DescribedSubtopology,
+    Assignment, ConsumerMember, DescribeGroups, DescribedGroup, DescribedStreamsGroup, DescribedSubtopology,
     DescribedTopology, InternalTopic, ModernResponse, ShareMember, StreamsMember, TopicPartitions,
 };
 use chronik_net_codec::{AUTHORIZED_OPERATIONS_OMITTED, Fault};
@@ -73,7 +73,7 @@ impl ModernGroup {
         ModernResponse::ShareGroupDescribe([group].into_iter().collect())
     }
 
-    pub fn describe_streams(&self) -> ModernResponse {
+    pub fn describe_streams(&self, asked: &DescribeGroups) -> ModernResponse {
         let DescribedGroup {
             fault,
             group_id,
@@ -86,6 +86,7 @@ impl ModernGroup {
         } = self.described(|member_id, member, profile| StreamsMember {
             member_id,
             member_epoch: member.current.epoch,
+            instance_id: profile.instance_id,
             rack_id: profile.rack_id,
             client_id: profile.client_id,
             client_host: profile.client_host,
@@ -108,6 +109,9 @@ impl ModernGroup {
             topology,
             members,
             authorized_operations,
+            description: None,
+            description_status: i8::from(asked.include_description),
+            assignor: Some("sticky".into()),
         };
         ModernResponse::StreamsGroupDescribe([group].into_iter().collect())
     }

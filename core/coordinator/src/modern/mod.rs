@@ -53,7 +53,9 @@ use chronik_net_codec::modern::{ModernRequest, ModernResponse};
 use chronik_net_codec::{ErrorCode, Fault, Wire};
 
 pub use self::renewal::Renewal;
-pub use self::settings::{Kind, Limits, Settings, ShareSettings, StartAt};
+pub use self::settings::{
+    DEAD_LETTERS_LEVEL, DeadLetterSettings, Kind, Limits, Settings, ShareSettings, StartAt,
+};
 
 use self::group::ModernGroup;
 use self::share_requests::ShareCoordinatorRequests;
@@ -123,9 +125,14 @@ impl GroupCoordinator {
             Ask::ShareGroupDescribe(_) => {
                 self.sole(Kind::Share, request).map(|group| group.describe_sharers(&*self.topics))
             }
-            Ask::StreamsGroupDescribe(_) => {
-                self.sole(Kind::Streams, request).map(ModernGroup::describe_streams)
+            Ask::StreamsGroupDescribe(asked) => {
+                self.sole(Kind::Streams, request).map(|group| group.describe_streams(asked))
             }
+            // Kafka's response without a plugin. Clients send this request only if a heartbeat asks for it.
+            Ask::StreamsGroupTopologyDescriptionUpdate(_) => Err(Fault::new(
+                ErrorCode::UnsupportedVersion,
+                "The broker has no streams group topology description plugin configured.",
+            )),
             Ask::DescribeShareGroupOffsets(asked) => return self.describe_starts(waiter, asked),
             Ask::AlterShareGroupOffsets(asked) => match self.alter_starts(waiter, asked) {
                 Ok(()) => return,

@@ -2,6 +2,9 @@
 
 use super::assignors::Assignor;
 
+/// The level of `share.version` from which share groups may have dead-letter topics.
+pub const DEAD_LETTERS_LEVEL: i16 = 2;
+
 /// The kind of a modern group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -37,6 +40,12 @@ impl Kind {
             Self::Streams => "streams.version",
         }
     }
+
+    /// Returns the highest level of that feature.
+    #[must_use]
+    pub fn feature_max(self) -> i16 {
+        if self == Self::Share { DEAD_LETTERS_LEVEL } else { 1 }
+    }
 }
 
 /// The settings of a group, for all kinds.
@@ -57,6 +66,21 @@ pub struct Settings {
     pub initial_delay_ms: u64,
     /// Settings used by the leaders of a share group's partitions.
     pub share: ShareSettings,
+    /// The share group's dead-letter topic, if it has one.
+    pub dead_letters: Option<DeadLetterSettings>,
+}
+
+/// The dead-letter topic of a share group.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DeadLetterSettings {
+    /// `errors.deadletterqueue.topic.name`
+    pub topic: String,
+    /// `errors.deadletterqueue.copy.record.enable`
+    pub copies_records: bool,
+    /// `errors.deadletterqueue.topic.name.prefix`
+    pub prefix: String,
+    /// `errors.deadletterqueue.auto.create.topics.enable`
+    pub creates_topic: bool,
 }
 
 /// Settings common to all kinds.
@@ -87,6 +111,8 @@ pub struct ShareSettings {
     pub reads_committed: bool,
     /// `share.renew.acknowledge.enable`
     pub may_renew: bool,
+    /// Whether the group has a dead-letter topic, and `share.version` allows it.
+    pub has_dead_letters: bool,
 }
 
 /// The position at which a share group starts reading a partition.
@@ -131,7 +157,9 @@ impl Default for Settings {
                 start_at: StartAt::Latest,
                 reads_committed: false,
                 may_renew: true,
+                has_dead_letters: false,
             },
+            dead_letters: None,
         }
     }
 }

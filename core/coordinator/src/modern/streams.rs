@@ -10,7 +10,7 @@ use chronik_net_codec::modern::{
 use chronik_net_codec::{Fault, Unsent};
 
 use super::group::ModernGroup;
-use super::member::{LEAVES, Member, Source, Units, tasks, units};
+use super::member::{AWAY, Member, Source, Units, tasks, units};
 use super::records::Part;
 use super::topology::{self, Layout, status};
 use super::{Kind, Sender, is_blank, require, require_small};
@@ -18,6 +18,11 @@ use crate::{GroupCoordinator, Name, Topics};
 
 /// Heartbeat interval while the application's internal topics are being created.
 const TOPIC_CREATION_INTERVAL_MS: i32 = 500;
+
+/// Kafka's defaults for `streams.acceptable.recovery.lag` and `streams.task.offset.interval.ms`. Clients need
+/// them, although the assignor uses no task offsets.
+const RECOVERY_LAG: i32 = 10_000;
+const TASK_OFFSET_INTERVAL_MS: i32 = 60_000;
 
 /// The state of a streams group other than its members.
 #[derive(Default)]
@@ -173,16 +178,16 @@ impl GroupCoordinator {
         }
         let id = &beat.member_id;
         self.in_group(Kind::Streams, &beat.group_id, beat.member_epoch == 0, |this, group| {
-            if beat.member_epoch != LEAVES {
+            if beat.member_epoch >= 0 {
                 return this.run_tasks(group, sender, beat, topology);
             }
             if beat.shutdown_application && group.members.contains_key(id) {
                 group.application.stopped_by.get_or_insert_with(|| id.clone());
             }
-            this.leave(group, id, None, LEAVES)?;
+            this.leave(group, id, beat.instance_id.as_deref(), beat.member_epoch)?;
             Ok(StreamsHeartbeatResponse {
                 member_id: id.clone(),
-                member_epoch: LEAVES,
+                member_epoch: beat.member_epoch,
                 status: Some(Vec::new()),
                 ..StreamsHeartbeatResponse::default()
             })
@@ -202,12 +207,14 @@ impl GroupCoordinator {
             units(active, Source::Active).chain(units(standby, Source::Standby)).collect()
         });
         group.check_fit(topology.as_ref(), owned.as_ref(), id)?;
+        self.check_instance(group, id, beat.instance_id.as_deref(), beat.member_epoch)?;
         group.admit(id, beat.member_epoch, owned.as_ref())?;
         if is_first {
             group.next_target_ms = self.deadline_in(group.settings.initial_delay_ms);
         }
         let mut profile = group.profile_by(id, sender, beat.rack_id.as_ref(), beat.rebalance_timeout_ms);
         profile.topology_epoch = topology.as_ref().map_or(profile.topology_epoch, |topology| topology.epoch);
+        profile.instance_id = beat.instance_id.clone().or(profile.instance_id);
         profile.process_id = beat.process_id.clone().unwrap_or(profile.process_id);
         profile.endpoint = beat.endpoint.clone().or(profile.endpoint);
         profile.client_tags = beat.client_tags.clone().unwrap_or(profile.client_tags);
@@ -252,6 +259,9 @@ impl GroupCoordinator {
                 // topics to appear.
                 Some(_) => usual_ms,
             },
+            acceptable_recovery_lag: RECOVERY_LAG,
+            recovery_lag: RECOVERY_LAG.into(),
+            task_offset_interval_ms: TASK_OFFSET_INTERVAL_MS,
             status: Some(group.statuses(member)),
             endpoint_epoch: application.endpoint_epoch,
             endpoints: has_old_endpoints.then(|| group.endpoints(&*self.topics)),
@@ -272,15 +282,9 @@ fn check(beat: &StreamsHeartbeat) -> Result<(), Fault> {
     require(!is_blank(beat.rack_id.as_ref()), "RackId can't be empty.")?;
     require_small(beat.topology.as_ref())?;
     require_small(beat.client_tags.as_ref())?;
-    require(
-        beat.instance_id.is_none(),
-        "Streams groups do not support static members: remove group.instance.id.",
-    )?;
-    require(beat.member_epoch >= LEAVES, "MemberEpoch is invalid.")?;
-    require(
-        beat.task_offsets.is_none() && beat.task_end_offsets.is_none(),
-        "Task offsets are not supported.",
-    )?;
+    require(!is_blank(beat.instance_id.as_ref()), "InstanceId can't be empty.")?;
+    require(beat.member_epoch >= AWAY, "MemberEpoch is invalid.")?;
+    require(beat.member_epoch != AWAY || beat.instance_id.is_some(), "InstanceId can't be null.")?;
     require(beat.warmup.as_ref().is_none_or(Vec::is_empty), "Warm-up tasks are not supported.")?;
     let lists = [&beat.active, &beat.standby, &beat.warmup];
     let parts = beat.topology.iter().flat_map(|topology| &topology.subtopologies).map(|part| &part.id);

@@ -9,6 +9,7 @@
 //! stored state. A [`ShareState`] is only a few offset ranges, so it is always written in full, as Kafka's
 //! record type 0. This makes writes safe to repeat.
 
+pub mod dead_letters;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ pub mod window;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use chronik_net_codec::flexible;
 use chronik_net_codec::{ErrorCode, Reader, Wire, WireError, Writer};
 use uuid::Uuid;
@@ -50,7 +52,8 @@ flexible! {
         0 => done_count: i32,
     }
 
-    /// A range of offsets in the same state: 0 available, 2 acknowledged, 4 archived.
+    /// A range of offsets in the same state: 0 available, 2 acknowledged, 3 waiting for the dead-letter
+    /// topic, 4 archived.
     struct StoredRun {
         first_offset: i64,
         last_offset: i64,
@@ -71,6 +74,7 @@ flexible! {
         state: ShareState,
         /// The result of [`Operation::End`].
         end_offset: i64,
+        0 => records: Bytes,
     }
 }
 
@@ -93,12 +97,22 @@ pub enum Operation {
     /// Return the partition's end offset. Sent to the partition leader and used to compute the lag of any
     /// kind of group.
     End,
+    /// Append the batch in `records`. Sent to the leader of a partition of a dead-letter topic.
+    DeadLetters,
 }
 
 impl Wire for Operation {
     fn read(reader: &mut Reader<'_>, _: i16) -> Result<Self, WireError> {
-        let all =
-            [Self::Summary, Self::Ensure, Self::Reset, Self::Delete, Self::Read, Self::Write, Self::End];
+        let all = [
+            Self::Summary,
+            Self::Ensure,
+            Self::Reset,
+            Self::Delete,
+            Self::Read,
+            Self::Write,
+            Self::End,
+            Self::DeadLetters,
+        ];
         let number = reader.i8()?;
         all.into_iter().find(|one| *one as i8 == number).ok_or(WireError::UnexpectedNull)
     }
@@ -133,6 +147,7 @@ impl ShareMessage {
             error: error.code(),
             key: self.key.clone(),
             state: self.state.summary(),
+            records: None,
             ..*self
         }
     }

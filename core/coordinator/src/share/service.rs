@@ -157,7 +157,11 @@ impl ShareCoordinator {
                 }
                 state.clone_from(new);
             }
-            Operation::Reset | Operation::Ensure | Operation::Summary | Operation::End => {}
+            Operation::Reset
+            | Operation::Ensure
+            | Operation::Summary
+            | Operation::End
+            | Operation::DeadLetters => {}
         }
         Ok(())
     }

@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use chronik_net_codec::modern::Acknowledgement;
+use chronik_wal_format::compress::Compression;
+use chronik_wal_format::records::{BatchBuilder, Records};
 
+use super::dead_letters::{DeadRun, LetterJob};
 use super::window::{Acquisition, Holder, RENEW, Window};
 use super::*;
 use crate::modern::Settings;
@@ -161,4 +164,45 @@ fn only_the_newest_leader_may_write_a_state_and_only_in_order() {
             "{response:?}"
         );
     }
+}
+
+#[test]
+fn records_wait_for_the_dead_letter_topic_through_a_reload_and_a_new_log_start() {
+    let mut window = window();
+    window.settings.has_dead_letters = true;
+    take(&mut window, "one", 10, (10, true));
+    assert_eq!(say(&mut window, "one", 0, &[(0, 1, &[ACCEPT]), (2, 3, &[REJECT]), (4, 4, &[0])]), 0);
+    let stored = window.stored(&ShareState::default(), 0);
+    assert_eq!((stored.start_offset, stored.done_count), (2, Some(1)));
+    let mut window = Window::new(window.settings, stored.start_offset, &stored.runs);
+    window.follow_log_start(8);
+    let version = window.version();
+    window.follow_log_start(8);
+    assert_eq!(window.version(), version, "an unchanged log start causes no write");
+    assert!(window.dead_runs().eq([DeadRun { first: 2, end: 4, count: 1, is_rejected: true }]));
+    assert_eq!(take(&mut window, "other", 10, (10, true)), [(8, 9, 2)]);
+    window.archive(2, 3);
+    assert_eq!(window.stored(&stored, 0).start_offset, 3);
+    window.settings.has_dead_letters = false;
+    window.release(|_, _| false);
+    assert_eq!(window.stored(&stored, 0).start_offset, 8);
+}
+
+#[test]
+fn dead_letters_copy_what_fits_and_never_exceed_the_topic_s_limit() {
+    let mut original = BatchBuilder::new().compression(Compression::Zstd, Default::default());
+    for bytes in [10, 5_000, 600, 600, 600] {
+        original.push(1, Some(b"key"), Some(&vec![b'v'; bytes]));
+    }
+    let (originals, mut first, mut found) = (vec![original.build().unwrap().freeze()], 0, Vec::new());
+    while first < 7 {
+        let runs = vec![DeadRun { first, end: 7, count: 1, is_rejected: true }];
+        let (group, source, originals) = ("g".into(), ("t".into(), 0), originals.clone());
+        let letters = LetterJob { group, source, runs, originals, bytes_max: 2_000, wall_ms: 1 }.run();
+        assert!(letters.batch.len() <= 2_000);
+        let records = Records::open(&letters.batch, &Default::default()).unwrap();
+        found.extend(records.iter().map(|record| record.unwrap().value.map(<[u8]>::len)));
+        first = letters.end;
+    }
+    assert_eq!(found, [Some(10), None, Some(600), Some(600), Some(600), None, None]);
 }

@@ -6,6 +6,7 @@
 //!     ▲                              │   └──reject, gap──▶ Archived
 //!     └─release, lock or session ends┘ (Archived instead, at the delivery limit)
 //! ```
+//! With a dead-letter topic, rejected records and those at the limit are Archiving until they are written there.
 //! The window is a list of runs, which are ranges of offsets in the same state. Acquired records are
 //! persisted as available, but with their delivery count already incremented. As a result, no record exceeds
 //! the delivery limit even if the leader changes.
@@ -16,6 +17,7 @@ use chronik_net_codec::modern::{Acknowledgement, Acquired};
 use chronik_net_codec::{ErrorCode, Fault};
 use chronik_wal_format::planted::{Bug, is_planted};
 
+use super::dead_letters::DeadRun;
 use super::{ShareState, StoredRun};
 use crate::Name;
 use crate::modern::ShareSettings;
@@ -23,9 +25,10 @@ use crate::modern::ShareSettings;
 /// Number of records by which a fetch may exceed the record lock limit in order to acquire a whole batch.
 const OVERHANG_MAX: i64 = 10_000;
 
-/// Kafka's acknowledgement types. 0 (gap) and 3 (reject) archive the record.
+/// Kafka's acknowledgement types. 0 (gap) archives the record.
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
 /// The acknowledgement type that restarts a record's lock.
 pub const RENEW: i8 = 4;
 
@@ -43,6 +46,7 @@ enum State {
     Available,
     Acquired { holder: Holder, until_ms: u64 },
     Acknowledged,
+    Archiving { is_rejected: bool },
     Archived,
 }
 
@@ -89,6 +93,10 @@ impl Run {
     fn is_done(&self) -> bool {
         matches!(self.state, State::Acknowledged | State::Archived)
     }
+
+    fn is_archiving(&self) -> bool {
+        matches!(self.state, State::Archiving { .. })
+    }
 }
 
 impl Window {
@@ -99,6 +107,8 @@ impl Window {
         for run in stored {
             let state = match run.state {
                 2 => State::Acknowledged,
+                // The cause is not stored, as in Kafka.
+                3 => State::Archiving { is_rejected: run.delivery_count < settings.deliveries_max },
                 4 => State::Archived,
                 _ => State::Available,
             };
@@ -130,6 +140,7 @@ impl Window {
                 State::Acquired { .. } if is_planted(Bug::AcquiredCountAsDone) => 2,
                 State::Available | State::Acquired { .. } => 0,
                 State::Acknowledged => 2,
+                State::Archiving { .. } => 3,
                 State::Archived => 4,
             };
             match runs.last_mut().filter(|last| (last.state, last.delivery_count) == (state, run.count)) {
@@ -229,13 +240,33 @@ impl Window {
     }
 
     /// Advances the window to a new log start offset. Members that hold records below it may still
-    /// acknowledge them.
+    /// acknowledge them. Records that wait for the dead-letter topic stay.
     pub fn follow_log_start(&mut self, log_start: i64) {
-        if log_start > self.start {
-            self.change(self.start, log_start, |run| run.state = State::Archived);
+        let mut below = self.runs.iter().take_while(|run| run.first < log_start);
+        if log_start > self.end() || below.any(|run| !run.is_done() && !run.is_archiving()) {
+            self.change(self.start, log_start, |run| {
+                if !run.is_archiving() {
+                    run.state = State::Archived
+                }
+            });
             self.version += 1;
             self.tidy();
         }
+    }
+
+    /// Returns the records that wait for the dead-letter topic.
+    pub fn dead_runs(&self) -> impl Iterator<Item = DeadRun> {
+        self.runs.iter().filter_map(|&Run { first, end, count, ref state }| match *state {
+            State::Archiving { is_rejected } => Some(DeadRun { first, end, count, is_rejected }),
+            _ => None,
+        })
+    }
+
+    /// Finishes the records in `first..end`, which were waiting for the dead-letter topic.
+    pub fn archive(&mut self, first: i64, end: i64) {
+        self.change(first, end, |run| run.state = State::Archived);
+        self.version += 1;
+        self.tidy();
     }
 
     /// Applies a member's acknowledgements, either all or none. The batches must be ordered and well-formed.
@@ -259,6 +290,7 @@ impl Window {
                     (RENEW, State::Acquired { until_ms, .. }) => *until_ms = renewed_ms,
                     (ACCEPT, state) => *state = State::Acknowledged,
                     (RELEASE, state) => *state = State::Available,
+                    (REJECT, state) => *state = State::Archiving { is_rejected: true },
                     (_, state) => *state = State::Archived,
                 });
                 self.version += u64::from(alike[0] != RENEW);
@@ -357,9 +389,15 @@ impl Window {
     fn tidy(&mut self) {
         let limit = self.settings.deliveries_max;
         for run in self.runs.iter_mut().filter(|run| run.state == State::Available && run.count >= limit) {
-            run.state = State::Archived;
+            run.state = State::Archiving { is_rejected: false };
             self.exhausted_count += run.end.abs_diff(run.first);
             self.version += 1;
+        }
+        if !self.settings.has_dead_letters {
+            for run in self.runs.iter_mut().filter(|run| run.is_archiving()) {
+                run.state = State::Archived;
+                self.version += 1;
+            }
         }
         let done = self.runs.iter().take_while(|run| run.is_done()).count();
         self.start = self.runs.drain(..done).next_back().map_or(self.start, |run| run.end);

@@ -28,6 +28,16 @@ const ANY: i8 = 1;
 pub const NOT_YET: &str =
     "Users, ACLs and quotas can be changed once every node of the cluster has been upgraded and is up.";
 
+/// Checks that every node can enforce a binding. An older node would ignore a DENY for a range.
+pub(super) fn is_supported(state: &crate::state::MetadataState, binding: &Binding) -> Result<(), String> {
+    match binding.has_address_range() && state.feature_level(crate::command::KAFKA_4_4) == 0 {
+        true => {
+            Err("A host can be a range once every node of the cluster has been upgraded and is up".to_owned())
+        }
+        false => Ok(()),
+    }
+}
+
 impl Controller {
     /// Plans CreateAcls. Creating an existing binding is not an error.
     pub fn plan_create_acls(
@@ -41,6 +51,10 @@ impl Controller {
         for creation in &request.creations {
             let binding = self.allow_security().and_then(|()| {
                 binding(creation).map_err(|why| RowError::new(ResponseError::InvalidRequest, why))
+            });
+            let binding = binding.and_then(|binding| match is_supported(&self.speculative, &binding) {
+                Ok(()) => Ok(binding),
+                Err(why) => Err(RowError::new(ResponseError::InvalidRequest, why)),
             });
             let binding = binding.and_then(|binding| match known.len() + added.len() < BINDINGS_MAX {
                 true => Ok(binding),

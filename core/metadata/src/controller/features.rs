@@ -8,20 +8,21 @@
 //! `transaction.version` and the features for consumer, share and streams groups are Kafka's own and are
 //! visible to clients. Administrators change them with UpdateFeatures.
 
-use chronik_core_coordinator::modern::Kind;
+use chronik_core_config::tables::is_of_kafka_4_4;
+use chronik_core_coordinator::modern::{DEAD_LETTERS_LEVEL, Kind};
 use chronik_net_codec::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use chronik_net_codec::messages::update_features_response::{UpdatableFeatureResult, UpdateFeaturesResponse};
 use chronik_net_codec::peer_protocol::{
-    COMPACTION_FROM, GROUPS_FROM, SECURITY_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
+    COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, SECURITY_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
 };
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use super::{AdminResponse, Controller, Plan, PlanContext, is_write_caching};
 use crate::command::{
-    COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, LARGE_BATCHES,
-    SECURITY, SECURITY_USED, TIERING, TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS,
-    TRANSACTIONS_USED, WRITE_CACHING, WRITE_CACHING_USED,
+    COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4,
+    KAFKA_4_4_USED, LARGE_BATCHES, SECURITY, SECURITY_USED, TIERING, TRANSACTION_VERSION,
+    TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED, WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::names::{SHARE_STATE, TRANSACTION_STATE};
 use crate::store::StoreChange;
@@ -47,6 +48,11 @@ impl Controller {
             commands.push(set(TRANSACTIONS, 0));
             commands.extend(self.change_public(TRANSACTION_VERSION, 0));
         }
+        if version < KAFKA_4_4_FROM && self.speculative.feature_level(KAFKA_4_4) == 1 {
+            let share = Kind::Share.feature();
+            commands.push(set(KAFKA_4_4, 0));
+            commands.extend(self.change_public(share, self.speculative.feature_level(share).min(1)));
+        }
         if version < GROUPS_FROM && self.speculative.feature_level(GROUPS) == 1 {
             commands.extend(self.allow_groups(0));
         }
@@ -70,8 +76,16 @@ impl Controller {
             commands.push(set(TRANSACTIONS, 1));
             commands.extend(self.change_public(TRANSACTION_VERSION, TRANSACTION_VERSION_MAX));
         }
-        if self.speculative.feature_level(GROUPS) == 0 {
+        let lacks_groups = self.speculative.feature_level(GROUPS) == 0;
+        if lacks_groups {
             commands.extend(self.allow_groups(1));
+        }
+        if version >= KAFKA_4_4_FROM && self.speculative.feature_level(KAFKA_4_4) == 0 {
+            commands.push(set(KAFKA_4_4, 1));
+            // Share groups stay off if an administrator has turned them off.
+            if lacks_groups || self.speculative.feature_level(Kind::Share.feature()) > 0 {
+                commands.extend(self.change_public(Kind::Share.feature(), DEAD_LETTERS_LEVEL));
+            }
         }
         self.finish(commands, (), Vec::new())
     }
@@ -156,6 +170,7 @@ impl Controller {
         }
         let (allowed_by, most) = match &*update.feature {
             TRANSACTION_VERSION => (TRANSACTIONS, TRANSACTION_VERSION_MAX),
+            name if name == Kind::Share.feature() && level > 1 => (KAFKA_4_4, DEAD_LETTERS_LEVEL),
             name if Kind::ALL.iter().any(|kind| kind.feature() == name) => (GROUPS, 1),
             _ => return Err("The cluster does not support this feature.".to_owned()),
         };
@@ -209,14 +224,22 @@ pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]
         Command::CreateTopic { name, .. } => name == SHARE_STATE,
         other => matches!(other, Command::ChangeConfigs { scope: ConfigScope::Group(_), .. }),
     };
-    let sets_caching = |command: &Command| match command {
-        Command::CreateTopic { configs, .. } => configs.keys().any(|name| is_write_caching(name)),
+    let sets = |command: &Command, is_meant: fn(&str) -> bool| match command {
+        Command::CreateTopic { configs, .. } => configs.keys().any(|name| is_meant(name)),
         Command::ChangeConfigs { changes, .. } => {
-            changes.iter().any(|(name, value)| is_write_caching(name) && value.is_some())
+            changes.iter().any(|(name, value)| is_meant(name) && value.is_some())
         }
         _ => false,
     };
+    let sets_caching = |command: &Command| sets(command, is_write_caching);
+    let needs_4_4 = |command: &Command| match command {
+        Command::ChangeAcls { added, .. } => added.iter().any(|binding| binding.has_address_range()),
+        other => sets(other, is_of_kafka_4_4),
+    };
     let mut marks = Vec::new();
+    if level(KAFKA_4_4) < KAFKA_4_4_USED && commands.iter().any(needs_4_4) {
+        marks.push(set(KAFKA_4_4, KAFKA_4_4_USED));
+    }
     if level(WRITE_CACHING) < WRITE_CACHING_USED && commands.iter().any(sets_caching) {
         marks.push(set(WRITE_CACHING, WRITE_CACHING_USED));
     }

@@ -16,7 +16,7 @@ use chronik_security::acl::Binding;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::acls::BINDINGS_MAX;
+use super::acls::{self, BINDINGS_MAX};
 use super::placer::{Draft, Placer};
 use super::{Controller, Plan, PlanContext, REQUEST_PARTITIONS_MAX};
 use crate::command::{Command, ConfigScope, MIRRORS};
@@ -346,7 +346,9 @@ fn copy_acls(
     if !link_of(state, source)?.copies_acls {
         return Err(format!("the ACLs of source {source} are not being copied"));
     }
-    wanted.iter().try_for_each(Binding::check)?;
+    wanted
+        .iter()
+        .try_for_each(|binding| binding.check().and_then(|()| acls::is_supported(state, binding)))?;
     let (known, own) = (&state.security().acls, state.mirrors().acls.get(source));
     let added: Vec<Binding> = wanted.iter().filter(|binding| !known.contains(binding)).cloned().collect();
     let removed: Vec<Binding> = own.into_iter().flat_map(|own| own.difference(wanted)).cloned().collect();

@@ -252,7 +252,10 @@ fn is_write_caching(config: &str) -> bool {
 
 /// Returns the error message for a config that some node of the cluster does not support yet.
 fn unsupported_config_error(state: &MetadataState, name: &str, value: &str) -> Option<String> {
-    if is_write_caching(name) && state.feature_level(super::command::WRITE_CACHING) == 0 {
+    let lacks = |feature| state.feature_level(feature) == 0;
+    if (is_write_caching(name) && lacks(super::command::WRITE_CACHING))
+        || (chronik_core_config::tables::is_of_kafka_4_4(name) && lacks(super::command::KAFKA_4_4))
+    {
         return Some(format!("{name} can be set once every node of the cluster has been upgraded and is up"));
     }
     let is_policy = matches!(name, "cleanup.policy" | "log.cleanup.policy");

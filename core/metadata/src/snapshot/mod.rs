@@ -187,6 +187,8 @@ pub struct Snapshot {
     pub store: StoreState,
     /// Whether a mirror has ever been started. If so, nodes that do not support mirrors are rejected.
     pub has_mirrors: bool,
+    /// Whether a feature or config of Kafka 4.4 has been used, so that older nodes are rejected.
+    pub has_kafka_4_4: bool,
     /// The sources and the mirror topics.
     pub mirrors: MirrorState,
     /// Users, ACLs, tokens and quotas.

@@ -10,13 +10,14 @@
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
+use chronik_core_coordinator::share::ShareMessage;
 use chronik_core_coordinator::transaction::ProducerEpoch;
 use chronik_net_codec::ErrorCode;
 use chronik_raft::driver::Proposal;
 use chronik_raft::error::ProposeError;
 use chronik_wal::batch;
 use chronik_wal::entry::EntryKind;
-use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, Term};
 
 use super::mirrored;
 use super::waiting_batches::WaitingBatch;
@@ -29,6 +30,7 @@ use crate::metrics::limits::Limit;
 use crate::metrics::pauses::Cause;
 use crate::partition::append::{Accepted, Checked};
 use crate::partition::{Waiter, Waiting};
+use crate::shares::DEAD_LETTERS_MS;
 
 /// Approximate overhead of an entry in the WAL and in memory.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
@@ -42,10 +44,18 @@ const PATIENCE_MIN_MS: u64 = 100;
 /// A produce request in which some batches have no outcome yet.
 #[derive(Debug)]
 pub struct PendingProduce {
-    call: Call,
+    writer: Writer,
     undecided: usize,
     deadline_ms: u64,
     outcomes: Vec<Option<ProduceOutcome>>,
+}
+
+/// The sender of a produce request.
+#[derive(Debug)]
+enum Writer {
+    Client(Call),
+    /// The leader of a share group's partition, with the request that had its dead letters.
+    ShareGroup(NodeId, Box<ShareMessage>),
 }
 
 /// The batches of a request that wait for capacity, with their indexes in the request.
@@ -64,11 +74,32 @@ impl ClientRequests {
         if !context.serves() {
             return self.refuse_produce(context, call, &slice);
         }
+        self.begin_produce(context, Writer::Client(call), slice);
+    }
+
+    /// Appends a share group's batch to a partition of its dead-letter topic.
+    pub(crate) fn produce_letters(
+        &mut self,
+        context: &mut ShardContext,
+        from: NodeId,
+        group: RaftGroupId,
+        mut message: ShareMessage,
+    ) {
+        if self.stalled.len() >= context.limits.pending_max || !context.serves() {
+            return context.answer_share(from, message.answer(ErrorCode::NotLeaderOrFollower));
+        }
+        let records = message.records.take().unwrap_or_default().into();
+        let items = vec![ProduceItem { group, records, header: HeaderTrust::Claimed, transaction: None }];
+        let slice = ProduceSlice { acks: Acks::All, timeout_ms: DEAD_LETTERS_MS, items };
+        self.begin_produce(context, Writer::ShareGroup(from, Box::new(message)), slice);
+    }
+
+    fn begin_produce(&mut self, context: &mut ShardContext, writer: Writer, slice: ProduceSlice) {
         let number = context.number();
         let deadline_ms = context.now.mono_ms + patience_ms(&slice);
         let undecided = slice.items.len();
         let outcomes = vec![None; undecided];
-        self.produces.insert(number, PendingProduce { call, undecided, deadline_ms, outcomes });
+        self.produces.insert(number, PendingProduce { writer, undecided, deadline_ms, outcomes });
         context.set_timer(deadline_ms, Timer::Produce(number));
         let items = (0..).zip(slice.items).collect();
         self.stalled.push_back(Stalled { slice: number, acks: slice.acks, items });
@@ -358,8 +389,13 @@ impl ClientRequests {
         context.timers.remove(&(pending.deadline_ms, Timer::Produce(slice)));
         let timed_out = || ProduceOutcome::refused(ErrorCode::RequestTimedOut);
         let outcomes = pending.outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(timed_out));
-        let outcomes = outcomes.collect();
-        context.reply(pending.call, Reply::Produce(outcomes));
+        let outcomes: Vec<ProduceOutcome> = outcomes.collect();
+        match pending.writer {
+            Writer::Client(call) => context.reply(call, Reply::Produce(outcomes)),
+            Writer::ShareGroup(node, message) => {
+                context.answer_share(node, message.answer(outcomes[0].error))
+            }
+        }
     }
 }
 

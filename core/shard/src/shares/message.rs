@@ -109,4 +109,8 @@ pub struct ShareFigures {
     pub acknowledged: [u64; 5],
     /// Records that were archived because they reached the delivery limit.
     pub exhausted: u64,
+    /// Records that were written to a dead-letter topic.
+    pub dead_letters: u64,
+    /// Records that a dead-letter topic did not accept.
+    pub dead_letters_dropped: u64,
 }

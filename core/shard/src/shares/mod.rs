@@ -8,8 +8,10 @@
 //! write is retried, never rolled back.
 //!
 //! `message` defines the requests from connections, `requests` serves them, `state` persists a window through
-//! its coordinator, and `reading` reads records from the partition log.
+//! its coordinator, `reading` reads records from the partition log, and `dead_letters` writes the failed ones to
+//! a dead-letter topic.
 
+mod dead_letters;
 mod message;
 mod reading;
 mod requests;
@@ -23,9 +25,12 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 
 pub use self::message::{Budget, ShareFigures, ShareItem, ShareRequest, ShareSlice, Wish};
 use chronik_core_coordinator::Name;
+use chronik_core_coordinator::share::dead_letters::Letters;
 use chronik_core_coordinator::share::{Operation, ShareMessage};
 use chronik_core_metadata::names::SHARE_STATE;
 
+pub(crate) use self::dead_letters::WRITE_MS as DEAD_LETTERS_MS;
+use self::dead_letters::Writers;
 use self::requests::Pending;
 use self::state::SharedPartition;
 use super::context::ShardContext;
@@ -48,6 +53,7 @@ pub(super) struct ShareLeaders {
     busy: BTreeSet<u64>,
     /// Windows that cache a chunk read from files, most recent last.
     with_piece: VecDeque<u64>,
+    writers: Writers,
     figures: ShareFigures,
 }
 
@@ -79,6 +85,7 @@ impl ShareLeaders {
     /// Closes a window, and fails the requests that wait for it with `error`.
     fn close(&mut self, context: &mut ShardContext, number: u64, error: ErrorCode) {
         let Some(shared) = self.partitions.remove(&number) else { return };
+        self.writers.active.remove(&number);
         self.numbers.remove(&(shared.partition, shared.key.group.clone()));
         shared.waiting.iter().for_each(|request| self.window_is_gone(context, *request, &shared, error));
     }
@@ -112,6 +119,8 @@ impl ShareLeaders {
                 continue;
             }
             shared.catch_up(context);
+            // ORDER: before the fetches, which would discard a chunk that was read for the dead letters.
+            shared.post_letters(context, &mut self.writers, &mut self.figures);
             for request in shared.waiting.clone() {
                 let has_records = self.partitions[&number].next_offset(context).is_some();
                 self.proceed(context, request, has_records);
@@ -131,19 +140,29 @@ impl ShareLeaders {
         answer: ShareMessage,
     ) {
         let Some(number) = self.numbers.get(&(partition, answer.key.group.clone())).copied() else { return };
+        let Some(shared) = self.partitions.get_mut(&number) else { return };
         self.busy.insert(number);
-        if let Some(Err(error)) =
-            self.partitions.get_mut(&number).map(|shared| shared.answered(context, answer))
-        {
+        if answer.operation == Operation::DeadLetters {
+            shared.letters_answered(context, &answer, &mut self.figures);
+        } else if let Err(error) = shared.answered(context, answer) {
             self.close(context, number, error);
         }
+    }
+
+    /// Handles a batch that a helper thread has built for a dead-letter topic.
+    pub(super) fn letters_built(&mut self, context: &mut ShardContext, number: u64, letters: Letters) {
+        let Some(shared) = self.partitions.get_mut(&number) else { return };
+        self.busy.insert(number);
+        shared.letters_built(context, letters);
     }
 
     /// Handles a completed file read or file search.
     pub(super) fn job_done(&mut self, context: &mut ShardContext, number: u64, done: FileDone) {
         let Some(shared) = self.partitions.get_mut(&number) else { return };
         self.busy.insert(number);
+        shared.read_has_ended();
         if let Err(error) = shared.job_done(context, done) {
+            shared.outbox.is_unreadable = shared.outbox.is_waiting();
             let waiting = shared.waiting.clone();
             return waiting.into_iter().for_each(|request| self.cannot_read(request, number, error));
         }

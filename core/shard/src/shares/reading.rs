@@ -167,7 +167,7 @@ impl SharedPartition {
 
     /// Returns the batches in memory from offset `from`, and the offset up to which they cover the log.
     /// For batches from the object store, also returns their aborted transactions.
-    fn at_hand(
+    pub fn at_hand(
         &mut self,
         context: &mut ShardContext,
         from: KafkaOffset,

@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 
 use chronik_core_coordinator::Name;
-use chronik_core_coordinator::modern::ShareSettings;
+use chronik_core_coordinator::modern::{DEAD_LETTERS_LEVEL, Kind, ShareSettings};
 use chronik_core_coordinator::share::window::Window;
 use chronik_core_coordinator::share::{Operation, ShareKey, ShareMessage, ShareState};
 use chronik_net_codec::ErrorCode;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
+use super::dead_letters::Outbox;
 use super::reading::{Piece, Reading};
 use crate::Timer;
 use crate::context::ShardContext;
@@ -49,6 +50,7 @@ pub(super) struct SharedPartition {
     pub searched_to: KafkaOffset,
     /// Whether the last read from the object store has failed, and no request has got that error yet.
     pub is_unreadable: bool,
+    pub outbox: Outbox,
 }
 
 struct Question {
@@ -84,6 +86,7 @@ impl SharedPartition {
             reading: None,
             searched_to: KafkaOffset(0),
             is_unreadable: false,
+            outbox: Outbox::default(),
         })
     }
 
@@ -92,15 +95,20 @@ impl SharedPartition {
     }
 
     pub fn is_idle(&self, context: &ShardContext) -> bool {
-        let is_at_rest =
-            |window: &Window| window.version() == self.durable && window.locks().next().is_none();
+        let is_at_rest = |window: &Window| {
+            window.version() == self.durable
+                && window.locks().next().is_none()
+                && window.dead_runs().next().is_none()
+        };
         self.used_ms + if self.stored.is_some() { IDLE_MS } else { UNREAD_IDLE_MS } <= context.now.mono_ms
             && self.waiting.is_empty()
             && self.window.as_ref().is_none_or(is_at_rest)
     }
 
     pub fn settings(&self, context: &ShardContext) -> ShareSettings {
-        context.snapshot.groups.settings(&self.key.group).share
+        let settings = context.snapshot.groups.settings(&self.key.group).share;
+        let is_allowed = context.snapshot.features.group_versions[Kind::Share as usize] >= DEAD_LETTERS_LEVEL;
+        ShareSettings { has_dead_letters: settings.has_dead_letters && is_allowed, ..settings }
     }
 
     /// Updates the window: applies the current settings, drops records below the log start, and releases
@@ -139,6 +147,7 @@ impl SharedPartition {
         let lock_ends = self.window.iter().flat_map(Window::locks).map(|(_, until_ms)| until_ms);
         let due_ms = lock_ends
             .chain(self.asked.as_ref().map(|asked| asked.again_ms))
+            .chain(Some(self.outbox.again_ms).filter(|at_ms| *at_ms > now_ms))
             .min()
             .unwrap_or(now_ms + IDLE_MS);
         if due_ms < self.timer_ms || self.timer_ms <= now_ms {
@@ -161,11 +170,15 @@ impl SharedPartition {
                 (Operation::Write, window.stored(stored, context.now.wall_ms), window.version())
             }
         };
-        // Include the term, because a shard's numbers restart when its node restarts.
-        let number = ((self.term.0 << 44) ^ context.number()).cast_signed();
+        let number = self.request_number(context);
         let message =
             ShareMessage { number, operation, key: self.key.clone(), state, ..ShareMessage::default() };
         Some(Question { message, version, again_ms: 0, refusals: 0 })
+    }
+
+    /// Returns a new request number. It includes the term, because a shard's numbers restart with its node.
+    pub fn request_number(&self, context: &mut ShardContext) -> i64 {
+        ((self.term.0 << 44) ^ context.number()).cast_signed()
     }
 
     /// Handles the coordinator's response. On an error, the caller must close the window and return the error

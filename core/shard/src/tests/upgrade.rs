@@ -131,7 +131,7 @@ fn node_without_new_group_protocols_blocks_only_those_features() {
     assert_ne!(try_topic(&mut cluster, "__share_group_state", &[]), 0);
     cluster.kill(older, true);
     cluster.restart(older);
-    assert_eq!(use_groups(&mut cluster), (true, [1; 3], 2));
+    assert_eq!(use_groups(&mut cluster), (true, [1, 2, 1], 2));
 }
 
 #[test]
@@ -156,4 +156,28 @@ fn write_caching_is_refused_while_a_member_does_not_know_it() {
     assert!(!cluster[leader].shard.context.snapshot.has_write_caching);
     assert_eq!(try_topic(&mut cluster, "cached", &[("write.caching", "true")]), 0);
     assert!(cluster[leader].shard.context.snapshot.has_write_caching, "older nodes are rejected from now on");
+}
+
+#[test]
+fn features_of_kafka_4_4_wait_for_every_node() {
+    const INVALID_CONFIG: i16 = 40;
+    const ENABLE: &[(&str, &str)] = &[("errors.deadletterqueue.group.enable", "true")];
+    let mut cluster = Cluster::start(&Setup::default());
+    cluster.advance(1_000);
+    let leader = cluster.leader(RaftGroupId::METADATA);
+    let (older, levels) = (leader % 3 + 1, |cluster: &Cluster| {
+        let snapshot = &cluster[leader].shard.context.snapshot;
+        (snapshot.features.group_versions, snapshot.has_kafka_4_4)
+    });
+    cluster[leader].handle(Event::OlderNode(NodeId(older), chronik_net_codec::peer_protocol::MIRRORS_FROM));
+    cluster.advance(1_000);
+    assert_eq!(levels(&cluster), ([1, 1, 1], false));
+    assert_eq!(try_topic(&mut cluster, "dlq.jobs", ENABLE), INVALID_CONFIG);
+    cluster.kill(older, true);
+    cluster.advance(1_000);
+    cluster.restart(older);
+    cluster.advance(1_000);
+    assert_eq!(levels(&cluster), ([1, 2, 1], false));
+    assert_eq!(try_topic(&mut cluster, "dlq.jobs", ENABLE), 0);
+    assert_eq!(levels(&cluster), ([1, 2, 1], true), "older nodes are rejected from now on");
 }

@@ -101,6 +101,7 @@ fn refused(request: &Request, version: i16) -> Option<Response> {
         }
         Request::UpdateFeatures(_) => R::UpdateFeatures(whole!(UpdateFeaturesResponse)),
         Request::UnregisterBroker(_) => R::UnregisterBroker(whole!(UnregisterBrokerResponse)),
+        Request::UnregisterController(_) => R::UnregisterController(whole!(UnregisterBrokerResponse)),
         Request::AddRaftVoter(_) => R::AddRaftVoter(whole!(AddRaftVoterResponse)),
         Request::RemoveRaftVoter(_) => R::RemoveRaftVoter(whole!(RemoveRaftVoterResponse)),
         Request::WriteTxnMarkers(request) => R::WriteTxnMarkers(markers(request)),

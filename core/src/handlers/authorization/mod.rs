@@ -100,6 +100,7 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         | Request::AlterUserScramCredentials(_)
         | Request::UpdateFeatures(_)
         | Request::UnregisterBroker(_)
+        | Request::UnregisterController(_)
         | Request::AddRaftVoter(_)
         | Request::RemoveRaftVoter(_) => judge.on_cluster(Operation::Alter, request),
         Request::DescribeClientQuotas(_) | Request::ListConfigResources(_) => {

@@ -96,6 +96,7 @@ pub(crate) fn judge(access: &Access, group: &str, request: &mut ModernRequest) -
             let denied = asked.topics.extract_if(.., |row| is_denied(Operation::Read, &row.topic_name));
             rest.denied = denied.map(|row| (row.topic_name, Vec::new())).collect();
         }
+        R::StreamsGroupTopologyDescriptionUpdate(_) => {}
         // `delivery` authorizes these per partition.
         R::ShareFetch(_) | R::ShareAcknowledge(_) => {}
     }

@@ -12,9 +12,9 @@ use chronik_net::codec::messages::offset_fetch_response::{
 };
 use chronik_net::codec::messages::{
     GroupId, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
-    OffsetFetchRequest, OffsetFetchResponse, TxnOffsetCommitRequest,
+    OffsetFetchRequest, OffsetFetchResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use chronik_net::codec::{Request, Response, StrBytes};
+use chronik_net::codec::{Request, Response, StrBytes, txn_offsets_by_id};
 use chronik_security::acl::{Operation, ResourceType};
 use kafka_protocol::ResponseError;
 
@@ -76,12 +76,24 @@ impl Judge<'_> {
         if !self.may_group(Operation::Read, &request.group_id) {
             return self.refuse_kind(RequestKind::TxnOffsetCommit(request), GROUP_DENIED);
         }
-        let denied = take_denied(&mut request.topics, |topic| self.may_topic(Operation::Read, &topic.name));
-        let count = denied.len();
-        let refused = RequestKind::TxnOffsetCommit(TxnOffsetCommitRequest::default().with_topics(denied));
+        let mut refused = TxnOffsetCommitResponse::default();
+        request.topics.retain(|topic| {
+            let id = txn_offsets_by_id::topic_id(self.version, &topic.name);
+            let code = match id.map_or(Some(&**topic.name), |id| self.name_of(&id)) {
+                Some(name) if self.may_topic(Operation::Read, name) => return true,
+                Some(_) => DENIED,
+                None => ResponseError::UnknownTopicId,
+            };
+            let asked = TxnOffsetCommitRequest::default().with_topics(vec![topic.clone()]);
+            let answer = groups::refused(self.version, RequestKind::TxnOffsetCommit(asked), code);
+            if let Response::TxnOffsetCommit(answer) = answer {
+                refused.topics.extend(answer.topics);
+            }
+            false
+        });
         AuthorizationResult::in_parts(
             (request.topics.len(), Request::TxnOffsetCommit(request)),
-            (count, groups::refused(self.version, refused, DENIED)),
+            (refused.topics.len(), Response::TxnOffsetCommit(refused)),
         )
     }
 

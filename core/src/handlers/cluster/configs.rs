@@ -1,4 +1,4 @@
-//! DescribeConfigs, versions 1 to 4. Reports every config that Kafka 4.3.1 knows, with its value and its
+//! DescribeConfigs, versions 1 to 4. Reports every config that Kafka 4.4.0 knows, with its value and its
 //! source.
 //!
 //! Any node can describe a topic. A broker's configs are available only from that broker, because no other

@@ -12,14 +12,15 @@ use chronik_net::codec::messages::delete_topics_response::DeletableTopicResult;
 use chronik_net::codec::messages::incremental_alter_configs_response::AlterConfigsResourceResponse as IncrementalRow;
 use chronik_net::codec::messages::{
     AddRaftVoterResponse, AlterConfigsResponse, AlterPartitionReassignmentsResponse,
-    CreatePartitionsResponse, DeleteTopicsResponse, FindCoordinatorRequest, IncrementalAlterConfigsResponse,
-    RemoveRaftVoterResponse, UnregisterBrokerResponse, UpdateFeaturesResponse,
+    CreatePartitionsResponse, DeleteTopicsResponse, DescribeQuorumRequest, FindCoordinatorRequest,
+    IncrementalAlterConfigsResponse, RemoveRaftVoterResponse, UnregisterBrokerRequest,
+    UnregisterBrokerResponse, UpdateFeaturesResponse, describe_quorum_request,
 };
 use chronik_net::codec::{
     ErrorCode, MetadataBroker, MetadataHead, MetadataPartition, MetadataRequest, MetadataTopic,
-    MetadataWriter, Request, RequestHeader, Response, tags,
+    MetadataWriter, Request, RequestHeader, Response, StrBytes, tags,
 };
-use chronik_wal::types::ShardId;
+use chronik_wal::types::{NodeId, ShardId};
 use kafka_protocol::ResponseError;
 
 use super::metadata::{MetadataAnswer, MetadataQuery, TopicKey, TopicSelection, metadata};
@@ -31,6 +32,7 @@ use crate::handlers::data::log_dirs;
 use crate::handlers::groups::find_coordinator;
 use crate::handlers::meter::Meter;
 use crate::metadata::controller::AdminResponse;
+use crate::metadata::names::CLUSTER_METADATA;
 use crate::security::access::Access;
 use crate::shard::controller::{ControllerReply, ControllerRequest, quorum};
 use crate::shard::message::{Reply, Request as Question};
@@ -229,6 +231,44 @@ pub(crate) async fn ask(
 pub(crate) async fn catch_up(context: &Rc<HandlerContext>) {
     const CATCH_UP_MS: u32 = 2_000;
     ask(context, ControllerRequest::CATCH_UP, CATCH_UP_MS).await;
+}
+
+/// Handles UnregisterController. A node has no registration as a controller besides its membership in the
+/// metadata quorum, so the request succeeds exactly if the node has left the quorum.
+pub(crate) async fn unregister_controller(
+    context: &Rc<HandlerContext>,
+    request: &UnregisterBrokerRequest,
+) -> Response {
+    let topic = describe_quorum_request::TopicData::default()
+        .with_topic_name(StrBytes::from_static_str(CLUSTER_METADATA).into())
+        .with_partitions(vec![Default::default()]);
+    let describe =
+        ControllerRequest::DescribeQuorum(DescribeQuorumRequest::default().with_topics(vec![topic]));
+    let quorum = match ask(context, describe, ALTER_MS).await {
+        ControllerReply::DescribeQuorum(response) => {
+            response.topics.into_iter().flat_map(|one| one.partitions).next()
+        }
+        _ => None,
+    };
+    let id = request.broker_id;
+    let (code, message) = match quorum.filter(|quorum| quorum.error_code == 0) {
+        None => (ErrorCode::NotController, None),
+        Some(quorum) if quorum.leader_id == id => (
+            ErrorCode::InvalidRequest,
+            Some("Controller cannot unregister itself while it is active.".to_owned()),
+        ),
+        Some(quorum) if quorum.current_voters.iter().any(|voter| voter.replica_id == id) => {
+            let why = format!("Controller {} is a voter. Remove it from the metadata quorum first.", id.0);
+            (ErrorCode::InvalidRequest, Some(why))
+        }
+        Some(_) if context.router.snapshot().brokers.contains_key(&NodeId(id.0)) => (ErrorCode::None, None),
+        Some(_) => {
+            let why = format!("Controller ID {} is not currently registered.", id.0);
+            (ErrorCode::ControllerIdNotRegistered, Some(why))
+        }
+    };
+    let response = UnregisterBrokerResponse::default().with_error_code(code.code());
+    Response::UnregisterController(response.with_error_message(message.map(StrBytes::from_string)))
 }
 
 /// Builds a response in which every entry of the request has the given error.

@@ -30,8 +30,8 @@ use std::sync::{Arc, mpsc};
 
 use chronik_net::acceptor::Accepted;
 use chronik_net::peer::handshake::{
-    COMPACTION_FROM, GROUPS_FROM, MIRRORS_FROM, SECURITY_FROM, TIERING_FROM, TRANSACTIONS_FROM,
-    WRITE_CACHING_FROM,
+    COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, MIRRORS_FROM, SECURITY_FROM, TIERING_FROM,
+    TRANSACTIONS_FROM, WRITE_CACHING_FROM,
 };
 use chronik_net::peer::listener::MovedLink;
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
@@ -289,6 +289,7 @@ impl Peers {
                 && before.has_write_caching == snapshot.has_write_caching
                 && before.tiering_level == snapshot.tiering_level
                 && before.has_mirrors == snapshot.has_mirrors
+                && before.has_kafka_4_4 == snapshot.has_kafka_4_4
         });
         let same_cluster = before.as_ref().is_some_and(|before| before.cluster_id == snapshot.cluster_id);
         if same_nodes && same_cluster {
@@ -303,7 +304,9 @@ impl Peers {
             let _ = self.notices.send(Notice::Cluster(id.clone()));
         }
         let Some(network) = &self.network else { return };
-        if snapshot.has_mirrors {
+        if snapshot.has_kafka_4_4 {
+            network.registry.refuse_below(KAFKA_4_4_FROM);
+        } else if snapshot.has_mirrors {
             network.registry.refuse_below(MIRRORS_FROM);
         } else if snapshot.tiering_level > 0 {
             network.registry.refuse_below(TIERING_FROM);

@@ -54,6 +54,8 @@ flexible! {
     struct DescribeGroups {
         group_ids: Vec<Name>,
         include_authorized_operations: bool,
+        /// Only in StreamsGroupDescribe.
+        include_description: bool [since 1],
     }
 
     /// A response that covers several groups.

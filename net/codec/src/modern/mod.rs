@@ -33,8 +33,8 @@ macro_rules! messages {
             $($api($response),)*
         }
 
-        messages!(@coded ModernRequest $($api)*);
-        messages!(@coded ModernResponse $($api)*);
+        messages!(@coded ModernRequest request_layout $($api)*);
+        messages!(@coded ModernResponse response_layout $($api)*);
 
         impl ModernRequest {
             fn empty_response(&self) -> ModernResponse {
@@ -58,7 +58,7 @@ macro_rules! messages {
         }
         pub(super) use modern_api;
     };
-    (@coded $name:ident $($api:ident)*) => {
+    (@coded $name:ident $layout:ident $($api:ident)*) => {
         impl $name {
             /// Returns the API of this message.
             #[must_use]
@@ -74,7 +74,7 @@ macro_rules! messages {
             /// If `api` is not one of the modern group APIs.
             pub fn read(api: ApiKey, reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {
                 match api {
-                    $(ApiKey::$api => Wire::read(reader, version).map(Self::$api),)*
+                    $(ApiKey::$api => Wire::read(reader, $layout(api, version)).map(Self::$api),)*
                     _ => panic!("{} is not a modern group API", api.name()),
                 }
             }
@@ -82,7 +82,7 @@ macro_rules! messages {
             /// Writes the body.
             pub fn write(&self, writer: &mut Writer, version: i16) {
                 match self {
-                    $(Self::$api(body) => body.write(writer, version),)*
+                    $(Self::$api(body) => body.write(writer, $layout(ApiKey::$api, version)),)*
                 }
             }
         }
@@ -98,9 +98,20 @@ messages! {
     ShareAcknowledge(ShareAcknowledge, ShareAcknowledgeResponse),
     StreamsGroupHeartbeat(StreamsHeartbeat, StreamsHeartbeatResponse),
     StreamsGroupDescribe(DescribeGroups, Described<DescribedStreamsGroup>),
+    StreamsGroupTopologyDescriptionUpdate(DescriptionUpdate, DescriptionUpdated),
     DescribeShareGroupOffsets(DescribeShareOffsets, Described<GroupStarts>),
     AlterShareGroupOffsets(AlterShareOffsets, ChangedOffsets<TopicRows<AlteredStart>>),
     DeleteShareGroupOffsets(DeleteShareOffsets, ChangedOffsets<DeletedStarts>),
+}
+
+/// Returns the version in which a request's struct is coded. Three APIs share [`DescribeGroups`], which has
+/// changed only for streams groups.
+fn request_layout(api: ApiKey, version: i16) -> i16 {
+    if matches!(api, ApiKey::ConsumerGroupDescribe | ApiKey::ShareGroupDescribe) { 0 } else { version }
+}
+
+fn response_layout(_: ApiKey, version: i16) -> i16 {
+    version
 }
 
 impl ModernRequest {
@@ -111,6 +122,7 @@ impl ModernRequest {
             Self::ConsumerGroupHeartbeat(ConsumerHeartbeat { group_id, .. })
             | Self::ShareGroupHeartbeat(ShareHeartbeat { group_id, .. })
             | Self::StreamsGroupHeartbeat(StreamsHeartbeat { group_id, .. })
+            | Self::StreamsGroupTopologyDescriptionUpdate(DescriptionUpdate { group_id, .. })
             | Self::AlterShareGroupOffsets(AlterShareOffsets { group_id, .. })
             | Self::DeleteShareGroupOffsets(DeleteShareOffsets { group_id, .. }) => vec![group_id.clone()],
             Self::ShareFetch(ShareFetch { group_id, .. })
@@ -180,6 +192,9 @@ impl ModernResponse {
             Self::ConsumerGroupHeartbeat(_) => Self::ConsumerGroupHeartbeat(whole!(GroupHeartbeatResponse)),
             Self::ShareGroupHeartbeat(_) => Self::ShareGroupHeartbeat(whole!(GroupHeartbeatResponse)),
             Self::StreamsGroupHeartbeat(_) => Self::StreamsGroupHeartbeat(whole!(StreamsHeartbeatResponse)),
+            Self::StreamsGroupTopologyDescriptionUpdate(_) => {
+                Self::StreamsGroupTopologyDescriptionUpdate(whole!(DescriptionUpdated))
+            }
             Self::ShareFetch(_) => Self::ShareFetch(whole!(ShareFetchResponse)),
             Self::ShareAcknowledge(_) => Self::ShareAcknowledge(whole!(ShareAcknowledgeResponse)),
             Self::AlterShareGroupOffsets(_) => Self::AlterShareGroupOffsets(whole!(ChangedOffsets)),

@@ -1,4 +1,4 @@
-//! StreamsGroupHeartbeat and StreamsGroupDescribe.
+//! StreamsGroupHeartbeat, StreamsGroupDescribe and StreamsGroupTopologyDescriptionUpdate.
 
 use super::{Name, Partitions};
 use crate::flexible;
@@ -89,12 +89,14 @@ flexible! {
         member_id: Name,
         member_epoch: i32,
         heartbeat_interval_ms: i32,
-        acceptable_recovery_lag: i32,
+        acceptable_recovery_lag: i32 [before 1],
         task_offset_interval_ms: i32,
+        recovery_lag: i64 [since 1],
         status: Option<Vec<Status>>,
         active: Option<TaskIds>,
         standby: Option<TaskIds>,
         warmup: Option<TaskIds>,
+        wants_description: bool [since 1],
         endpoint_epoch: i32,
         endpoints: Option<Vec<EndpointPartitions>>,
         /// Internal topics that the node must create, subject to the client's ACLs.
@@ -124,6 +126,52 @@ flexible! {
         topology: Option<DescribedTopology>,
         members: Vec<StreamsMember>,
         authorized_operations: i32,
+        description: Option<TopologyDescription> [since 1],
+        /// 0 if no description was requested, and 1 if none is stored.
+        description_status: i8 [since 1],
+        assignor: Option<Name> [since 1],
+    }
+
+    /// A StreamsGroupTopologyDescriptionUpdate request.
+    struct DescriptionUpdate {
+        group_id: Name,
+        member_id: Name,
+        topology_epoch: i32,
+        description: TopologyDescription,
+    }
+
+    /// The StreamsGroupTopologyDescriptionUpdate response.
+    struct DescriptionUpdated {
+        throttle_time_ms: i32,
+        fault: Fault,
+    }
+
+    /// The processors of an application.
+    struct TopologyDescription {
+        subtopologies: Vec<SubtopologyDescription>,
+        global_stores: Vec<GlobalStoreDescription>,
+    }
+
+    /// The processors of one subtopology.
+    struct SubtopologyDescription {
+        id: Name,
+        nodes: Vec<NodeDescription>,
+    }
+
+    /// The processors that fill a global store.
+    struct GlobalStoreDescription {
+        source: NodeDescription,
+        processor: NodeDescription,
+    }
+
+    /// A source, a processor or a sink.
+    struct NodeDescription {
+        name: Name,
+        kind: i8,
+        source_topics: Vec<Name>,
+        sink_topic: Option<Name>,
+        stores: Vec<Name>,
+        successors: Vec<Name>,
     }
 
     /// A topology in a StreamsGroupDescribe response.

@@ -138,7 +138,8 @@ fn encode_cold_request(request: &Request, version: i16) -> BytesMut {
         ListGroups CreateTopics DeleteTopics DeleteRecords InitProducerId OffsetForLeaderEpoch DescribeConfigs
         AlterConfigs DescribeLogDirs CreatePartitions DeleteGroups IncrementalAlterConfigs OffsetDelete
         DescribeCluster DescribeTopicPartitions ElectLeaders AlterPartitionReassignments ListPartitionReassignments
-        DescribeQuorum DescribeProducers UnregisterBroker AddRaftVoter RemoveRaftVoter AlterReplicaLogDirs
+        DescribeQuorum DescribeProducers UnregisterBroker UnregisterController
+        AddRaftVoter RemoveRaftVoter AlterReplicaLogDirs
         ListConfigResources AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit UpdateFeatures
         DescribeTransactions ListTransactions SaslHandshake DescribeAcls CreateAcls DeleteAcls SaslAuthenticate
         DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials
@@ -150,6 +151,7 @@ fn lacks_encoder(api: ApiKey, version: i16) -> bool {
     match api {
         ApiKey::CreateTopics => version < 2,
         ApiKey::AddRaftVoter => version >= 1,
+        ApiKey::TxnOffsetCommit => version >= 6,
         ApiKey::OffsetCommit | ApiKey::OffsetFetch => version >= 10,
         _ => false,
     }

@@ -23,16 +23,32 @@ fn api_versions_frame(version: i16) -> BytesMut {
     BytesMut::from(&frame[..])
 }
 
-/// Expects the exact bytes that Kafka 4.1.0 returned for versions 5 and 127 (KIP-511).
+/// Expects the exact bytes that Kafka 4.1.0 returned for unknown versions (KIP-511), with the
+/// newest version of today.
 #[test]
 fn api_versions_of_an_unknown_version_is_answered_in_version_0() {
-    for version in [5, 127, -1] {
+    for version in [6, 127, -1] {
         let error = decode_request(api_versions_frame(version)).unwrap_err();
         let reply = error.reply().unwrap();
-        let live = hex("00000007 0023 00000001 0012 0000 0004");
+        let live = hex("00000007 0023 00000001 0012 0000 0005");
         assert_eq!(&payload(&reply)[..], &live[..]);
     }
     assert!(decode_request(api_versions_frame(4)).is_ok());
+}
+
+#[test]
+fn api_versions_5_names_both_the_cluster_and_the_node_or_neither() {
+    let decoded = |ids: &str| match decode_request(
+        hex(&format!("0012 0005 00000007 0001 78 00 0261 0262 {ids} 00"))[..].into(),
+    ) {
+        Ok((_, crate::Request::ApiVersions(request))) => {
+            (request.is_valid(5), request.is_misrouted(Some("c"), 1))
+        }
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(["00 ffffffff", "0263 00000001"].map(decoded), [(true, false); 2]);
+    assert_eq!(["0264 00000001", "0263 00000002"].map(decoded), [(true, true); 2]);
+    assert_eq!(["0263 ffffffff", "00 00000001"].map(decoded), [(false, false); 2]);
 }
 
 #[test]
@@ -76,6 +92,7 @@ fn software_names_follow_kafkas_pattern() {
     let request = |name: &str, version: &str| ApiVersionsRequest {
         client_software_name: text(name),
         client_software_version: text(version),
+        ..Default::default()
     };
     for word in ["a", "apache-kafka-java", "4.3.1", "x-.y"] {
         assert!(request(word, "1").is_valid(3), "{word}");

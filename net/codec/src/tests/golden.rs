@@ -168,6 +168,7 @@ fn api_versions_request(version: i16) -> ApiVersionsRequest {
     ApiVersionsRequest {
         client_software_name: since(3, version, text("apache-kafka-java"), text("")),
         client_software_version: since(3, version, text("4.3.1"), text("")),
+        ..Default::default()
     }
 }
 

@@ -107,8 +107,11 @@ fn hot_bodies() -> Vec<(ApiKey, i16, BytesMut)> {
         ));
     }
     for version in 0..=4 {
-        let request =
-            ApiVersionsRequest { client_software_name: text("a"), client_software_version: text("1") };
+        let request = ApiVersionsRequest {
+            client_software_name: text("a"),
+            client_software_version: text("1"),
+            ..Default::default()
+        };
         let frame = request.encode(&header(ApiKey::ApiVersions, version)).unwrap();
         bodies.push((ApiKey::ApiVersions, version, payload(&frame)));
     }

@@ -283,7 +283,7 @@ proptest! {
     fn api_versions_requests(version in 0i16..=4, name in any_text(), software in any_text()) {
         let request = match version {
             0..3 => ApiVersionsRequest::default(),
-            _ => ApiVersionsRequest { client_software_name: name, client_software_version: software },
+            _ => ApiVersionsRequest { client_software_name: name, client_software_version: software, ..Default::default() },
         };
         let oracle = OracleApiVersionsRequest::default()
             .with_client_software_name(request.client_software_name.clone())

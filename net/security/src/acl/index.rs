@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::model::{EVERY_NAME, address};
+use ipnet::IpNet;
+
+use super::model::{EVERY_NAME, addresses};
 use super::{Binding, Operation, PatternType, Permission, ResourceType};
 
 /// The prefix of every connection's principal.
@@ -143,7 +145,7 @@ impl Rules {
 #[derive(Debug)]
 enum Hosts {
     Every,
-    One(IpAddr),
+    Range(IpNet),
     /// The binding's host is not a valid address.
     Nobody,
 }
@@ -161,7 +163,7 @@ impl Rule {
     fn new(binding: &Arc<Binding>) -> Self {
         let hosts = match binding.host.as_str() {
             EVERY_NAME => Hosts::Every,
-            host => address(host).map_or(Hosts::Nobody, Hosts::One),
+            host => addresses(host).map_or(Hosts::Nobody, Hosts::Range),
         };
         let operations = decided_by(binding.operation, binding.permission);
         Self { binding: Arc::clone(binding), hosts, operations }
@@ -174,7 +176,7 @@ impl Rule {
     fn applies_from(&self, from: IpAddr) -> bool {
         match self.hosts {
             Hosts::Every => true,
-            Hosts::One(address) => address == from,
+            Hosts::Range(range) => range.contains(&from),
             Hosts::Nobody => false,
         }
     }

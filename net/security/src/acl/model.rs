@@ -6,6 +6,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::{Operation, PatternFilter, PatternType, Permission, ResourceType};
@@ -53,13 +54,19 @@ impl Binding {
     pub fn check(&self) -> Result<(), String> {
         self.check_name()?;
         check_principal(&self.principal)?;
-        if self.host != EVERY_NAME && address(&self.host).is_none() {
-            return Err("The host is neither an IP address nor '*'".into());
+        if self.host != EVERY_NAME && addresses(&self.host).is_none() {
+            return Err("The host must be an IP address, a range such as 10.0.0.0/8, or '*'".into());
         }
         if !self.resource.takes(self.operation) {
             return Err(format!("Resources of type {} have no operation {}", self.resource, self.operation));
         }
         Ok(())
+    }
+
+    /// Whether the host is a range in CIDR notation.
+    #[must_use]
+    pub fn has_address_range(&self) -> bool {
+        self.host.contains('/')
     }
 
     fn check_name(&self) -> Result<(), String> {
@@ -150,8 +157,17 @@ pub fn check_principal(principal: &str) -> Result<(), String> {
 }
 
 /// Parses a host as an IP address. An IPv4-mapped IPv6 address is converted to IPv4.
-pub(super) fn address(host: &str) -> Option<IpAddr> {
+fn address(host: &str) -> Option<IpAddr> {
     host.parse::<IpAddr>().ok().map(|address| address.to_canonical())
+}
+
+/// Parses a host as one address or a range. A range of IPv4-mapped addresses is converted to IPv4.
+pub(super) fn addresses(host: &str) -> Option<IpNet> {
+    let Ok(range) = host.parse::<IpNet>() else { return address(host).map(IpNet::from) };
+    match (range.addr(), range.addr().to_canonical()) {
+        (IpAddr::V6(_), v4 @ IpAddr::V4(_)) => IpNet::new(v4, range.prefix_len().checked_sub(96)?).ok(),
+        _ => Some(range),
+    }
 }
 
 /// Compares hosts as addresses, because one address has several spellings: Java writes `0:0:0:0:0:0:0:1` for
@@ -219,7 +235,7 @@ mod tests {
         for principal in ["", "alice", ":alice", "User:"] {
             assert!(refusal(|b| b.principal = principal.into()).contains("principal"), "{principal}");
         }
-        for host in ["", "example.com", "10.0.0.0/8", "10.0.0.1:9092", "10.0.0"] {
+        for host in ["", "example.com", "10.0.0.0/33", "10.0.0/8", "10.0.0.1:9092", "10.0.0"] {
             assert!(refusal(|b| b.host = host.into()).contains("host"), "{host}");
         }
         assert!(refusal(|b| b.operation = Operation::Read).contains("no operation READ"));

@@ -325,3 +325,25 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_range_of_hosts_covers_exactly_its_addresses() {
+    let from = |host: &str, permission| Binding {
+        resource: ResourceType::Topic,
+        pattern: PatternType::Literal,
+        name: "orders".into(),
+        principal: "User:alice".into(),
+        host: host.into(),
+        operation: Operation::Read,
+        permission,
+    };
+    let may = |bindings: &[Binding]| alice_may(bindings, Operation::Read, "orders");
+    for host in ["10.0.0.0/8", "10.0.0.77/24", "10.0.0.1/32", "0.0.0.0/0", "::ffff:10.0.0.0/120"] {
+        assert_eq!(from(host, Permission::Allow).check(), Ok(()));
+        assert!(may(&[from(host, Permission::Allow)]), "{host}");
+        assert!(!may(&[from("*", Permission::Allow), from(host, Permission::Deny)]), "{host}");
+    }
+    for host in ["10.0.0.2/31", "11.0.0.0/8", "::/0"] {
+        assert!(!may(&[from(host, Permission::Allow)]), "{host}");
+    }
+}

@@ -152,3 +152,29 @@ fn invalid_topologies_and_classic_members_are_rejected() {
     assert_eq!([with(|_| {}), with(|parts| parts.reverse()), with(|parts| parts.truncate(1))], [0, 0, 42]);
     assert_eq!(joined(Some(bench.ask(9, join_request("g", "")))).error_code, 23);
 }
+
+#[test]
+fn a_static_member_that_returns_keeps_its_tasks_across_a_failover() {
+    let mut bench = ready();
+    let offsets = Some(vec![TaskOffset { subtopology_id: "1".into(), partition: 0, offset: 7 }]);
+    let joining = |id| StreamsHeartbeat {
+        instance_id: Some("host".into()),
+        task_offsets: offsets.clone(),
+        ..joining(id)
+    };
+    let first = ask!(bench, StreamsGroupHeartbeat, joining("a1"));
+    assert_eq!(tasks_of(&first.active).len(), 12);
+    let twin = ask!(bench, StreamsGroupHeartbeat, joining("a2"));
+    assert_eq!(twin.fault.code, chronik_net_codec::ErrorCode::UnreleasedInstanceId.code());
+    let away = StreamsHeartbeat { member_epoch: -2, topology: None, ..joining("a1") };
+    assert_eq!(ask!(bench, StreamsGroupHeartbeat, away.clone()).member_epoch, -2);
+    bench.fail_over_rewritten();
+    let again = ask!(bench, StreamsGroupHeartbeat, joining("a2"));
+    assert_eq!((again.member_epoch, tasks_of(&again.active)), (first.member_epoch, tasks_of(&first.active)));
+    assert_eq!(
+        ask!(bench, StreamsGroupHeartbeat, away).fault.code,
+        chronik_net_codec::ErrorCode::FencedInstanceId.code()
+    );
+    let members = ask!(bench, StreamsGroupDescribe, about_g()).groups.remove(0).members;
+    assert!(members.iter().map(|member| member.instance_id.as_deref()).eq([Some("host")]));
+}

@@ -207,9 +207,10 @@ pub(super) fn end_transaction(_: i16, _: Parts<'_>) -> Request {
     Request::EndTxn(EndTxnRequest::default().with_transactional_id(transaction(OWNER)))
 }
 
-pub(super) fn commit_in_transaction(_: i16, parts: Parts<'_>) -> Request {
+pub(super) fn commit_in_transaction(version: i16, parts: Parts<'_>) -> Request {
     let one = txn_commit::TxnOffsetCommitRequestTopic::default().with_partitions(vec![Default::default()]);
-    let topics = each(parts, |name| one.clone().with_name(topic(name)));
+    let named = |name: &str| if version >= 6 { topic(&id(name).to_string()) } else { topic(name) };
+    let topics = each(parts, |name| one.clone().with_name(named(name)));
     let request = TxnOffsetCommitRequest::default().with_transactional_id(transaction(OWNER));
     Request::TxnOffsetCommit(request.with_group_id(group(OWNER)).with_topics(topics))
 }

@@ -147,13 +147,18 @@ fn about_the_cluster() -> Vec<Rule> {
         rule(Api::UnregisterBroker, CHANGES_ALL, |_, _| Request::UnregisterBroker(Default::default())),
         rule(Api::ListConfigResources, SEES_CONFIGS, |_, _| Request::ListConfigResources(Default::default())),
         rule(Api::AddRaftVoter, CHANGES_ALL, |_, _| Request::AddRaftVoter(Default::default())),
+        rule(
+            Api::UnregisterController,
+            CHANGES_ALL,
+            |_, _| Request::UnregisterController(Default::default()),
+        ),
         rule(Api::RemoveRaftVoter, CHANGES_ALL, |_, _| Request::RemoveRaftVoter(Default::default())),
     ]
 }
 
 /// APIs that `judge` never denies: they are open to everyone, authorized by their handlers, or filtered
 /// afterwards.
-pub(super) const OTHERS: [Api; 25] = [
+pub(super) const OTHERS: [Api; 26] = [
     Api::ConsumerGroupHeartbeat,
     Api::ConsumerGroupDescribe,
     Api::ShareGroupHeartbeat,
@@ -162,6 +167,7 @@ pub(super) const OTHERS: [Api; 25] = [
     Api::ShareAcknowledge,
     Api::StreamsGroupHeartbeat,
     Api::StreamsGroupDescribe,
+    Api::StreamsGroupTopologyDescriptionUpdate,
     Api::DescribeShareGroupOffsets,
     Api::AlterShareGroupOffsets,
     Api::DeleteShareGroupOffsets,

@@ -185,7 +185,9 @@ fn ask_coordinator(
 fn kind_of(request: &ModernRequest) -> Kind {
     match request {
         ModernRequest::ConsumerGroupHeartbeat(_) | ModernRequest::ConsumerGroupDescribe(_) => Kind::Consumer,
-        ModernRequest::StreamsGroupHeartbeat(_) | ModernRequest::StreamsGroupDescribe(_) => Kind::Streams,
+        ModernRequest::StreamsGroupHeartbeat(_)
+        | ModernRequest::StreamsGroupDescribe(_)
+        | ModernRequest::StreamsGroupTopologyDescriptionUpdate(_) => Kind::Streams,
         _ => Kind::Share,
     }
 }

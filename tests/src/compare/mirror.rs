@@ -1,0 +1,136 @@
+//! Copies a topic from Apache Kafka to one chronik node, with a mirror topic and with MirrorMaker 2.
+//!
+//! MirrorMaker 2 is in the table's column of Apache Kafka. It has the JVM options of its start script and one
+//! task per partition. The first quarter of the backlog is the warm-up.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use super::one::at;
+use super::side::{Kind, Side, cpu_seconds};
+use super::{Figure, Plan, Target};
+use crate::broker::{self, Broker, server_binary};
+use crate::process::{Process, eventually, free_port};
+use crate::program::run;
+use crate::store::list_offset;
+use crate::wire::Connection;
+use crate::{paths, toolchain};
+
+const CATCHING_UP: &str = "copying a backlog from Kafka: mirror topic or MirrorMaker 2";
+const STEADY: &str = "copying 20 MB/s from Kafka: mirror topic or MirrorMaker 2";
+const TOPIC: &str = "copied";
+const PARTITIONS: i32 = 6;
+const MESSAGE_BYTES: f64 = 1_024.0;
+const STEADY_RECORDS_PER_SECOND: f64 = 20e6 / MESSAGE_BYTES;
+const PRODUCER: &str = "--client native --clients 2 -c 4000 -s 1024 --acks all -w 0s";
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Returns the number of records in the topic, or 0 if it does not exist yet.
+fn record_count(connection: &mut Connection) -> f64 {
+    (0..PARTITIONS).map(|partition| list_offset(connection, TOPIC, partition, -1).1.max(0) as f64).sum()
+}
+
+fn start_mirror_maker(from: &str, to: &str, directory: &std::path::Path) -> Process {
+    let topics = [
+        "",
+        "config.storage.",
+        "offset.storage.",
+        "status.storage.",
+        "offset-syncs.topic.",
+        "checkpoints.topic.",
+    ];
+    let text = format!(
+        "clusters=old, new\nold.bootstrap.servers={from}\nnew.bootstrap.servers={to}\nold->new.enabled=true\n\
+         old->new.topics={TOPIC}\ntasks.max={PARTITIONS}\nemit.heartbeats.enabled=false\n\
+         emit.checkpoints.enabled=false\nsync.topic.acls.enabled=false\nsync.topic.configs.enabled=false\n\
+         replication.policy.class=org.apache.kafka.connect.mirror.IdentityReplicationPolicy\n\
+         listeners=http://127.0.0.1:{}\n{}",
+        free_port(),
+        topics.map(|topic| format!("{topic}replication.factor=1\n")).concat()
+    );
+    let configs = directory.join("mirror.properties");
+    std::fs::write(&configs, text).expect("the file can be written");
+    let mut command = Command::new("java");
+    command.args([
+        "-Xms256M",
+        "-Xmx2G",
+        "-server",
+        "-XX:+UseG1GC",
+        "-XX:MaxGCPauseMillis=20",
+        "-Dlog4j2.level=WARN",
+    ]);
+    command.args(["-cp", &toolchain::connect_libraries(), "org.apache.kafka.connect.mirror.MirrorMaker"]);
+    Process::start("MirrorMaker 2", command.arg(configs), &directory.join("mirror.log")).expect("java starts")
+}
+
+pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Figure> {
+    let (mut source, directory) = (Side::start(Kind::Kafka, 1), paths::scratch("compare-mirror"));
+    let from = source.addresses().remove(0);
+    let tables = format!("[mirrors.old]\nbootstrap = {from:?}\n");
+    let options = broker::Options { tables, ..broker::Options::default().shards(0) };
+    let mut target = Side::from(Broker::start_with("compare", options));
+    let (to, count) = (target.addresses().remove(0), (plan.restart_bytes as f64 / MESSAGE_BYTES).floor());
+    let fill = format!("{PRODUCER} -d 600s -n {count}");
+    source.create(TOPIC, PARTITIONS, &[]);
+    source.bench(TOPIC, &fill);
+    run("sync", &mut Command::new("sync"));
+
+    let maker = (kind == Kind::Kafka).then(|| start_mirror_maker(&from, &to, directory.path()));
+    if maker.is_none() {
+        run(
+            "mirror start",
+            Command::new(server_binary()).args(["mirror", "start", "old", "--topic", TOPIC, "-b", &to]),
+        );
+    }
+    let mut here = Connection::open(&to);
+    let [warm, end] = [0.25, 0.95].map(|share| {
+        eventually("the backlog is copied", TIMEOUT, || record_count(&mut here) >= count * share);
+        let maker_cpu = maker.as_ref().map_or(0.0, |maker| cpu_seconds(maker.id()));
+        (record_count(&mut here) * MESSAGE_BYTES / 1e6, Instant::now(), target.cpu_seconds(), maker_cpu)
+    });
+    let (megabytes, node_cpu, maker_cpu) = (end.0 - warm.0, end.2 - warm.2, end.3 - warm.3);
+    let (rate, copier_cpu) =
+        (megabytes / (end.1 - warm.1).as_secs_f64(), if maker.is_some() { maker_cpu } else { node_cpu });
+    let mut figures = vec![
+        Figure::new(CATCHING_UP, "throughput", "MB/s", rate).aims(Target::AtLeast(2.0)),
+        Figure::new(
+            CATCHING_UP,
+            "CPU per GB: the whole node, or MirrorMaker alone",
+            "s",
+            copier_cpu * 1e3 / megabytes,
+        )
+        .aims(Target::AtMost(0.3)),
+        Figure::new(
+            CATCHING_UP,
+            "CPU per GB: node and MirrorMaker",
+            "s",
+            (node_cpu + maker_cpu) * 1e3 / megabytes,
+        ),
+    ];
+    eventually("the backlog is copied", TIMEOUT, || record_count(&mut here) >= count);
+    let lag = Figure::new(STEADY, "highest lag", "s", highest_lag(&mut source, &mut here, plan));
+    if maker.is_none() {
+        target.create("produced", PARTITIONS, &[]);
+        let produced = at(&target.bench("produced", &fill), "/megabytes_per_second");
+        let measure = "throughput relative to producers with the same batches";
+        figures
+            .push(Figure::new(CATCHING_UP, measure, "", rate / produced).aims(Target::AtLeastAbsolute(0.8)));
+    }
+    figures.push(lag.aims(Target::AtMostAbsolute(1.0)));
+    figures
+}
+
+/// Produces to the source at the steady rate, and returns the highest lag in seconds.
+fn highest_lag(source: &mut Side, here: &mut Connection, plan: &Plan) -> f64 {
+    let mut there = Connection::open(&source.addresses()[0]);
+    let load = format!("{PRODUCER} -d {}s --rate-limit {STEADY_RECORDS_PER_SECOND:.0}", plan.load.as_secs());
+    std::thread::scope(|scope| {
+        let (producer, mut behind) = (scope.spawn(|| source.bench(TOPIC, &load)), 0.0_f64);
+        while !producer.is_finished() {
+            let copied = record_count(here);
+            behind = behind.max(record_count(&mut there) - copied);
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        behind / STEADY_RECORDS_PER_SECOND
+    })
+}

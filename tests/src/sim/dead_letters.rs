@@ -1,0 +1,89 @@
+//! The dead-letter topic of the share group in `sharers`. Owned by the `World`.
+//!
+//! At the end of a run, the topic has every record that was not accepted, with its value. None of its records
+//! was accepted, or delivered again after the delivery that its header names.
+
+use std::collections::BTreeMap;
+
+use chronik_core::shard::message::{FetchOutcome, Request};
+use chronik_net::codec::ErrorCode;
+use chronik_wal::batch::batches;
+use chronik_wal::compress::DecompressCaps;
+use chronik_wal::records::Records;
+
+use super::asks::fetch_item;
+use super::clients::Asked;
+use super::finish::whole;
+use super::records::end_of;
+use super::sharers::{ShareConsumerRequest, USED, VALUE};
+use super::world::World;
+
+/// The name of the topic, which the broker creates with one partition.
+pub(super) const TOPIC: &str = "dlq.queue";
+
+/// The result of the final read.
+#[derive(Debug, Default)]
+pub(super) struct DeadLetters {
+    /// The lowest delivery count of each partition and offset.
+    found: BTreeMap<(usize, i64), i16>,
+    next: i64,
+    is_read: bool,
+}
+
+impl World {
+    /// Reads the dead-letter topic. Returns whether it has been read and checked.
+    pub(super) fn dead_letters_are_checked(&mut self) -> Result<bool, String> {
+        if !self.plan.groups || !self.plan.dead_letters {
+            return Ok(true);
+        }
+        let exists = self.newest_snapshot().is_some_and(|snapshot| snapshot.topic(TOPIC).is_some());
+        if exists && !self.sharers.letters.is_read {
+            if let Some(target) = self.partition_target(TOPIC, 0) {
+                let request = Request::Fetch(whole(fetch_item(target.group, self.sharers.letters.next)));
+                let asked = Asked::ShareTestMember(ShareConsumerRequest::DeadLetters);
+                self.ask(target, vec![target.group], 14, asked, 1_000, request);
+            }
+            return Ok(false);
+        }
+        for partition in 0..USED {
+            for (offset, record) in &self.sharers.partitions[partition].records {
+                let why = match self.sharers.letters.found.get(&(partition, *offset)) {
+                    None if !record.may_be_accepted => "is missing from",
+                    Some(_) if record.accepted_us.is_some() => "was accepted, but is in",
+                    Some(count) if record.counts.last() > Some(count) => "was delivered after it reached",
+                    _ => continue,
+                };
+                return Err(format!("offset {offset} of partition {partition} {why} the dead-letter topic"));
+            }
+        }
+        Ok(true)
+    }
+
+    pub(super) fn dead_letters_read(&mut self, outcome: &FetchOutcome) -> Result<(), String> {
+        for (_, data) in outcome.records.iter().flat_map(|piece| batches(piece)).flatten() {
+            let records = Records::open(data, &DecompressCaps::default()).map_err(|why| why.to_string())?;
+            for record in records.iter().flatten() {
+                let numbers = record.headers.filter_map(|(_, text)| str::from_utf8(text?).ok()?.parse().ok());
+                let [partition, offset, count] = numbers.collect::<Vec<i64>>()[..] else {
+                    return Err("a dead letter lacks a header".to_owned());
+                };
+                // A full disk or a failing store may make the original unreadable.
+                if record.value.is_some_and(|value| value != VALUE) {
+                    return Err(format!("the dead letter of offset {offset} has a wrong value"));
+                }
+                self.count(if record.value.is_some() {
+                    "dead letters"
+                } else {
+                    "dead letters without a value"
+                });
+                let known =
+                    self.sharers.letters.found.entry((partition as usize, offset)).or_insert(i16::MAX);
+                *known = (*known).min(count as i16);
+            }
+        }
+        let letters = &mut self.sharers.letters;
+        letters.next = end_of(&outcome.records).unwrap_or(letters.next);
+        letters.is_read = outcome.error == ErrorCode::None && letters.next >= outcome.high_watermark.0;
+        Ok(())
+    }
+}

@@ -1,0 +1,80 @@
+//! Dead-letter topics of share groups on three nodes with several shards: their creation, a kill, records from
+//! the files, and a topic that does not allow it.
+
+use std::time::Duration;
+
+use chronik_net::codec::ErrorCode;
+use chronik_tests::broker::{self, Broker};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::groups::{ACCEPT, FROM_START, QUICK, REJECT, ShareTestMember, init_share_group};
+use chronik_tests::process::eventually;
+use chronik_tests::records::{batch, read_all};
+use chronik_tests::topics::{alter, alter_group, create, create_replicated};
+use chronik_tests::{http, lock};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const CONFIGS: [(&str, &str); 3] = [
+    FROM_START,
+    ("errors.deadletterqueue.topic.name", "dlq.jobs"),
+    ("errors.deadletterqueue.copy.record.enable", "true"),
+];
+
+#[test]
+fn rejected_records_reach_a_new_topic_although_their_leader_is_killed() {
+    let _machine = lock::machine_shared();
+    let options = QUICK.iter().fold(Options::default(), |all, (name, value)| all.kafka(name, value));
+    let options = options.kafka("offsets.topic.num.partitions", "1");
+    let mut cluster = Cluster::start_with(
+        "dead-letters",
+        options.kafka("errors.deadletterqueue.auto.create.topics.enable", "true"),
+    );
+    create_replicated(&mut cluster.connect(1), "jobs", 1, &[]);
+    alter_group(&mut cluster.connect(1), "jobs", &CONFIGS);
+    let addresses: Vec<String> = cluster.ids().into_iter().map(|id| cluster.address(id)).collect();
+    init_share_group(&addresses, "jobs", "jobs", 1);
+    let (leader, values) = (cluster.leader("jobs", 0), ["a", "b", "c", "d", "e", "f"]);
+    assert_eq!(cluster.connect(leader).produce("jobs", 0, batch(&values)).unwrap().error, ErrorCode::None);
+    let mut member = ShareTestMember::new(&cluster.address(leader), "jobs", "one");
+    assert_eq!(member.take(6), [(0, 5, 1)]);
+    assert_eq!(member.say(&[(0, 0, ACCEPT), (1, 2, REJECT), (3, 3, ACCEPT), (4, 4, REJECT)]), 0);
+
+    cluster.kill(leader);
+    cluster.restart(leader);
+    cluster.wait_healthy(FORM_TIMEOUT);
+    let leader = cluster.leader("jobs", 0);
+    assert_eq!(ShareTestMember::new(&cluster.address(leader), "jobs", "other").take(6), [(5, 5, 2)]);
+    eventually("the topic is created", TIMEOUT, || cluster.command("topic list").contains("dlq.jobs"));
+    eventually("the rejected records are in the dead-letter topic", TIMEOUT, || {
+        let leader = cluster.leader("dlq.jobs", 0);
+        let found = read_all(&mut cluster.connect(leader), "dlq.jobs", 0).unwrap_or_default();
+        let values = found.iter().map(|record| &record.value[..]);
+        values.collect::<std::collections::BTreeSet<_>>().into_iter().eq([b"b", b"c", b"e"])
+    });
+}
+
+#[test]
+fn a_topic_that_does_not_allow_dead_letters_gets_none_and_the_loss_is_reported() {
+    let _machine = lock::machine_shared();
+    let mut node = Broker::start_with("no-dead-letters", broker::Options::default().quick_groups());
+    let connection = &mut node.connect();
+    ["jobs", "dlq.jobs"].into_iter().for_each(|topic| create(connection, topic, 1, &[]));
+    alter_group(connection, "jobs", &CONFIGS);
+    init_share_group(&[node.address()], "jobs", "jobs", 1);
+    assert_eq!(connection.produce("jobs", 0, batch(&["a", "b"])).unwrap().error, ErrorCode::None);
+    let reject = |node: &Broker, offset, counter: &str| {
+        let mut member = ShareTestMember::new(&node.address(), "jobs", "one");
+        assert_eq!(member.take(2)[0].0, offset);
+        assert_eq!(member.say(&[(offset, offset, REJECT)]), 0);
+        eventually(counter, TIMEOUT, || http::metric(&node.admin_address(), counter) == 1.0);
+    };
+    reject(&node, 0, "chronik_share_dead_letters_dropped_total");
+    assert!(node.log().contains("set errors.deadletterqueue.group.enable=true on the topic dlq.jobs"));
+
+    alter(connection, "dlq.jobs", &[("errors.deadletterqueue.group.enable", "true")]);
+    node.wait_for_file("jobs", 0, b"b");
+    node.stop_cleanly();
+    node.restart();
+    reject(&node, 1, "chronik_share_dead_letters_total");
+    let found = read_all(&mut node.connect(), "dlq.jobs", 0).unwrap();
+    assert!(found.iter().map(|record| &record.value[..]).eq([b"b"]), "{found:?}");
+}
