@@ -519,6 +519,7 @@ fn planted_bugs_of_tiered_storage_are_found() {
 
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_mirror_topics_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug has the seed that is known to detect it.
@@ -542,6 +543,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
 
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_dead_letter_topics_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug has the seed that is known to detect it.

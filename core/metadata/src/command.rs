@@ -30,7 +30,7 @@ use super::security::UserKey;
 use super::store::StoreChange;
 
 /// The newest version of a record that this build reads.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 
 /// A record of the metadata log that cannot be applied.
 #[derive(Debug, Error)]
@@ -385,6 +385,8 @@ impl Command {
             Self::ChangeConfigs { scope: ConfigScope::Group(_), .. } => 4,
             Self::ChangeStore { .. } => 5,
             Self::ChangeMirrors { .. } => 6,
+            // An older node would ignore a DENY for a range of addresses.
+            Self::SetFeature { name, level: KAFKA_4_4_USED.. } if name == KAFKA_4_4 => 7,
             _ => 1,
         }
     }

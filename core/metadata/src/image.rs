@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use uuid::Uuid;
 
-use super::command::{MIRRORS, Replica, RequestId, uuid_text};
+use super::command::{KAFKA_4_4, KAFKA_4_4_USED, MIRRORS, Replica, RequestId, uuid_text};
 use super::mirror::MirrorChange;
 use super::names::collision_key;
 use super::security::{SecurityState, UserKey};
@@ -35,7 +35,7 @@ use super::store::{StoreImage, StoreState};
 
 const MAGIC: &[u8; 8] = b"CHRNKMDI";
 /// The newest version that this build reads.
-pub const IMAGE_VERSION: u32 = 7;
+pub const IMAGE_VERSION: u32 = 8;
 
 /// An image that cannot be read.
 #[derive(Debug, Error)]
@@ -151,6 +151,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     let mut partitions = image.topics.iter().flat_map(|topic| &topic.partitions);
     let version: u32 = match image.draining.is_empty() && image.departed.is_empty() {
+        _ if state.feature_level(KAFKA_4_4) >= KAFKA_4_4_USED => 8,
         _ if state.feature_level(MIRRORS) > 0 => 7,
         _ if image.store.is_some() => 6,
         _ if !image.group_configs.is_empty() => 5,

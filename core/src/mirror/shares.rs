@@ -39,8 +39,11 @@ fn checked(fault: &Fault) -> Result<(), ErrorCode> {
     if fault.is_none() { Ok(()) } else { Err(ErrorCode::from_wire(fault.code)) }
 }
 
-/// Returns the start offsets in a response. A group that does not exist has none.
-fn starts_in(response: &Described<GroupStarts>) -> Result<Offsets, ErrorCode> {
+/// Returns the wanted topics' start offsets in a response. A group that does not exist has none.
+fn starts_in(
+    response: &Described<GroupStarts>,
+    is_wanted: impl Fn(&str, i32) -> bool,
+) -> Result<Offsets, ErrorCode> {
     let mut starts = Offsets::new();
     for group in response.groups.iter().filter(|group| group.fault.code != ErrorCode::GroupIdNotFound.code())
     {
@@ -48,6 +51,9 @@ fn starts_in(response: &Described<GroupStarts>) -> Result<Offsets, ErrorCode> {
         for (topic, row) in
             group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |row| (topic, row)))
         {
+            if !is_wanted(&topic.topic_name, row.partition) {
+                continue;
+            }
             checked(&row.fault)?;
             if row.start_offset >= 0 {
                 starts
@@ -69,14 +75,13 @@ pub(super) fn fetch(
         connection.renew_session()?;
         connection.call(ApiKey::DescribeShareGroupOffsets, 0, &Versioned::<_, 0>(describe(&group.id)))
     })?;
-    let mut starts = starts_in(&response.0)
-        .map_err(|error| format!("DescribeShareGroupOffsets fails with {}", said(error.code(), None)))?;
-    starts.retain(|(topic, index), _| {
-        let view = snapshot.topic(topic).filter(|view| view.partition(*index).is_some());
+    let is_draining = |topic: &str, index| {
+        let view = snapshot.topic(topic).filter(|view| view.partition(index).is_some());
         let mirror = view.and_then(|view| snapshot.mirrors.topics.get(&view.id));
         mirror.is_some_and(|mirror| mirror.source == source && mirror.phase == Phase::Draining)
-    });
-    Ok(starts)
+    };
+    starts_in(&response.0, is_draining)
+        .map_err(|error| format!("DescribeShareGroupOffsets fails with {}", said(error.code(), None)))
 }
 
 /// Sets start offsets. Fails with UNKNOWN_MEMBER_ID if the group has run here.
@@ -102,7 +107,10 @@ pub(super) fn store(
     else {
         return Err(ErrorCode::NotCoordinator);
     };
-    let (here, key) = (starts_in(&here)?, |name: &PartitionName| (group.to_owned(), name.clone()));
+    let (here, key) = (
+        starts_in(&here, |topic, index| starts.contains_key(&(topic.to_owned(), index)))?,
+        |name: &PartitionName| (group.to_owned(), name.clone()),
+    );
     let changed: Vec<_> = starts.iter().filter(|(name, start)| here.get(name) != Some(start)).collect();
     if changed
         .iter()

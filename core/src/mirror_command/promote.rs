@@ -201,6 +201,7 @@ fn open(
         };
         let rows: Vec<_> = selected.iter().map(row).collect();
         text += &table(&["TOPIC", "OFFSETS KNOWN TO BE MISSING", "SECONDS SINCE IT WAS COMPLETE"], &rows);
+        text += "share groups have no start offsets here, so share.auto.offset.reset applies to them\n";
     }
     let reports = selected.values().map(|topic| &topic.mirror.source).collect::<BTreeSet<_>>().into_iter();
     let rounds =

@@ -30,9 +30,9 @@ pub struct ApiVersionsRequest {
     pub client_software_name: StrBytes,
     /// Version of the client's library; from version 3.
     pub client_software_version: StrBytes,
-    /// The cluster that the client means to connect to; from version 5 (KIP-1242).
+    /// The cluster that the client expects to reach; from version 5 (KIP-1242).
     pub cluster_id: Option<StrBytes>,
-    /// The node that the client means to connect to; from version 5.
+    /// The node that the client expects to reach; from version 5.
     pub node_id: Option<i32>,
 }
 
@@ -59,7 +59,7 @@ impl ApiVersionsRequest {
         Self::decode(&mut FrameReader::new(bytes.into(), ApiKey::ApiVersions.flexible(version)), version)
     }
 
-    /// Whether the software name and version are well formed, and both or none of the ids are set.
+    /// Whether the software name and version are well formed, and the request has either both ids or neither.
     /// Otherwise the broker returns INVALID_REQUEST, encoded in the API version of the request.
     #[must_use]
     pub fn is_valid(&self, version: i16) -> bool {
@@ -69,7 +69,7 @@ impl ApiVersionsRequest {
                 && self.cluster_id.is_some() == self.node_id.is_some())
     }
 
-    /// Whether the client means another cluster or node. The broker then returns REBOOTSTRAP_REQUIRED.
+    /// Whether the client expects another cluster or node. The broker then returns REBOOTSTRAP_REQUIRED.
     #[must_use]
     pub fn is_misrouted(&self, cluster_id: Option<&str>, node_id: i32) -> bool {
         self.cluster_id.as_deref().zip(cluster_id).is_some_and(|(meant, own)| meant != own)

@@ -44,7 +44,8 @@ pub trait Wire: Sized {
 }
 
 /// Declares structs and their encoding. `[since N]` follows a field that was added in version N, and
-/// `[before N]` one that was removed in it. Tagged fields come last, with their tags. A tagged field is an `Option`, and is not encoded when it is `None`.
+/// `[before N]` one that was removed in it. Tagged fields come last, with their tags. A tagged field is an
+/// `Option`, and is not encoded when it is `None`.
 #[macro_export]
 macro_rules! flexible {
     ($(

@@ -139,14 +139,14 @@ fn unknown_apis_and_versions_close_the_connection() {
 #[test]
 fn apiversions_of_an_unknown_version_is_answered_in_version_0() {
     let mut witness = Witness::start("api-versions");
-    for version in [5_i16, 127] {
+    for version in [6_i16, 127] {
         let mut connection = witness.connect();
         let mut frame = vec![0, 18];
         frame.extend(version.to_be_bytes());
         frame.extend([0, 0, 0, 9, 0xff, 0xff, 0, 1, 1, 0]);
         connection.send_frame(&frame).expect("a frame can be sent");
         let answer = connection.receive().expect("ApiVersions always gets a response");
-        assert_eq!(answer[..], [0, 0, 0, 9, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4], "version {version}");
+        assert_eq!(answer[..], [0, 0, 0, 9, 0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 5], "version {version}");
         connection.metadata_all().expect("the connection still works");
     }
     witness.unharmed();

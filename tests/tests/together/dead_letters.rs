@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use chronik_net::codec::ErrorCode;
+use chronik_net::codec::messages::IncrementalAlterConfigsResponse;
+use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::{self, Broker};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::groups::{ACCEPT, FROM_START, QUICK, REJECT, ShareTestMember, init_share_group};
 use chronik_tests::process::eventually;
 use chronik_tests::records::{batch, read_all};
-use chronik_tests::topics::{alter, alter_group, create, create_replicated};
-use chronik_tests::{http, lock};
+use chronik_tests::topics::{alter, alter_group, alteration, create, create_replicated, delete};
+use chronik_tests::{http, lock, paths, stored};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONFIGS: [(&str, &str); 3] = [
@@ -77,4 +78,44 @@ fn a_topic_that_does_not_allow_dead_letters_gets_none_and_the_loss_is_reported()
     reject(&node, 1, "chronik_share_dead_letters_total");
     let found = read_all(&mut node.connect(), "dlq.jobs", 0).unwrap();
     assert!(found.iter().map(|record| &record.value[..]).eq([b"b"]), "{found:?}");
+}
+
+/// The commit that introduced metadata record 7 and metadata image 8.
+const FORMATS: &str = "FIXTURE";
+
+/// Stores a rejected record that waits for a dead-letter topic, which cannot be created because of its name.
+#[test]
+#[ignore = "writes a fixture: run it by name"]
+fn on_demand_dead_letters_are_stored_as_a_fixture() {
+    let node = Broker::start_with(
+        "fixture",
+        stored::options().quick_groups().kafka("offsets.topic.num.partitions", "1"),
+    );
+    let (connection, address) = (&mut node.connect(), node.address());
+    ["jobs", "dlq_jobs"]
+        .into_iter()
+        .for_each(|topic| create(connection, topic, 1, &[("retention.ms", "-1")]));
+    let creates = alteration(4, "", &[("errors.deadletterqueue.auto.create.topics.enable", "true")]);
+    let _: IncrementalAlterConfigsResponse =
+        connection.ask(ApiKey::IncrementalAlterConfigs, 1, &creates).unwrap();
+    alter_group(connection, "jobs", &CONFIGS);
+    init_share_group(std::slice::from_ref(&address), "jobs", "jobs", 1);
+    assert_eq!(connection.produce("jobs", 0, batch(&["a", "b"])).unwrap().error, ErrorCode::None);
+    let mut member = ShareTestMember::new(&address, "jobs", "one");
+    assert_eq!((member.take(2), member.say(&[(0, 0, REJECT)])), (vec![(0, 1, 1)], 0));
+    eventually("the node warns", TIMEOUT, || node.log().contains("waiting for the dead-letter topic"));
+    stored::keep(FORMATS, node);
+}
+
+#[test]
+fn stored_dead_letters_open_whole() {
+    let _machine = lock::machine_shared();
+    let directory = paths::scratch("stored-dead-letters");
+    let node = stored::open(FORMATS, directory.path());
+    assert_eq!(ShareTestMember::new(&node.address(), "jobs", "other").take(2), [(1, 1, 2)]);
+    delete(&mut node.connect(), "dlq_jobs");
+    eventually("the rejected record reaches the dead-letter topic", TIMEOUT, || {
+        http::metric(&node.admin_address(), "chronik_share_dead_letters_total") == 1.0
+    });
+    assert_eq!(read_all(&mut node.connect(), "dlq.jobs", 0).unwrap()[0].value, b"a");
 }

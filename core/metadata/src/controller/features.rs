@@ -224,20 +224,9 @@ pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]
         Command::CreateTopic { name, .. } => name == SHARE_STATE,
         other => matches!(other, Command::ChangeConfigs { scope: ConfigScope::Group(_), .. }),
     };
-    let sets = |command: &Command, is_meant: fn(&str) -> bool| match command {
-        Command::CreateTopic { configs, .. } => configs.keys().any(|name| is_meant(name)),
-        Command::ChangeConfigs { changes, .. } => {
-            changes.iter().any(|(name, value)| is_meant(name) && value.is_some())
-        }
-        _ => false,
-    };
     let sets_caching = |command: &Command| sets(command, is_write_caching);
-    let needs_4_4 = |command: &Command| match command {
-        Command::ChangeAcls { added, .. } => added.iter().any(|binding| binding.has_address_range()),
-        other => sets(other, is_of_kafka_4_4),
-    };
     let mut marks = Vec::new();
-    if level(KAFKA_4_4) < KAFKA_4_4_USED && commands.iter().any(needs_4_4) {
+    if level(KAFKA_4_4) < KAFKA_4_4_USED && commands.iter().any(needs_kafka_4_4) {
         marks.push(set(KAFKA_4_4, KAFKA_4_4_USED));
     }
     if level(WRITE_CACHING) < WRITE_CACHING_USED && commands.iter().any(sets_caching) {
@@ -256,6 +245,25 @@ pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]
         marks.push(set(TRANSACTIONS, TRANSACTIONS_USED));
     }
     marks
+}
+
+/// Whether a command sets a config for which `is_meant` is true.
+fn sets(command: &Command, is_meant: fn(&str) -> bool) -> bool {
+    match command {
+        Command::CreateTopic { configs, .. } => configs.keys().any(|name| is_meant(name)),
+        Command::ChangeConfigs { changes, .. } => {
+            changes.iter().any(|(name, value)| is_meant(name) && value.is_some())
+        }
+        _ => false,
+    }
+}
+
+/// Whether a command needs the feature [`KAFKA_4_4`].
+pub(super) fn needs_kafka_4_4(command: &Command) -> bool {
+    match command {
+        Command::ChangeAcls { added, .. } => added.iter().any(|binding| binding.has_address_range()),
+        other => sets(other, is_of_kafka_4_4),
+    }
 }
 
 fn set(name: &str, level: i16) -> Command {

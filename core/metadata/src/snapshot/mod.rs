@@ -189,6 +189,8 @@ pub struct Snapshot {
     pub has_mirrors: bool,
     /// Whether a feature or config of Kafka 4.4 has been used, so that older nodes are rejected.
     pub has_kafka_4_4: bool,
+    /// Whether every node supports the features of Kafka 4.4.
+    pub allows_kafka_4_4: bool,
     /// The sources and the mirror topics.
     pub mirrors: MirrorState,
     /// Users, ACLs, tokens and quotas.

@@ -54,7 +54,7 @@ pub struct PendingProduce {
 #[derive(Debug)]
 enum Writer {
     Client(Call),
-    /// The leader of a share group's partition, with the request that had its dead letters.
+    /// The leader of a share group's partition, with its request to write dead letters.
     ShareGroup(NodeId, Box<ShareMessage>),
 }
 

@@ -5,11 +5,13 @@
 //! choose the records ─▶ their state is committed ─▶ build a batch ─▶ send it to its leader ─▶ archive them
 //! ```
 //! Invariant: a record is written only after its state is committed, so it is never delivered again, and it is
-//! archived only after the write. A write is repeated until it succeeds or the topic refuses it for good. After
+//! archived only after the write. A write is repeated until it succeeds or the topic rejects it permanently. After
 //! a failure, a record may be written twice (core/docs/safety.md, rule 32).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use chronik_core_coordinator::modern::DeadLetterSettings;
 use chronik_core_coordinator::share::dead_letters::{DeadRun, LetterJob, Letters};
 use chronik_core_coordinator::share::{Operation, ShareMessage};
@@ -37,6 +39,10 @@ const AGAIN_MS: u64 = 500;
 const TURN_MS: u64 = 20;
 /// Timeout of a write at the dead-letter topic's leader.
 pub(crate) const WRITE_MS: u32 = 5_000;
+/// Number of failed file reads after which records are written without their keys and values.
+const READS_MAX: u32 = 20;
+/// Time for which writes must have failed before a warning.
+const WARN_AFTER_MS: u64 = 10_000;
 /// Minimum time between two warnings of one window.
 const WARN_EVERY_MS: u64 = 60_000;
 
@@ -48,8 +54,11 @@ pub(super) struct Outbox {
     stage: Stage,
     /// The time of the next attempt, or the deadline of the write in flight.
     pub again_ms: u64,
-    /// Whether a file read has failed, so that the next batch has no keys and values.
-    pub is_unreadable: bool,
+    /// Whether the window's file read is for the dead letters.
+    is_reading: bool,
+    /// Number of consecutive such reads that have failed.
+    failed_reads: u32,
+    failing_since_ms: Option<u64>,
     warns_from_ms: u64,
 }
 
@@ -75,20 +84,16 @@ pub(super) struct Writers {
 }
 
 impl Outbox {
-    /// Whether records have been chosen, and are not written yet.
-    pub fn is_waiting(&self) -> bool {
-        self.chosen.is_some()
+    /// Called when a file job of the window has ended.
+    pub fn read_has_ended(&mut self, is_ok: bool, now_ms: u64) {
+        if std::mem::take(&mut self.is_reading) {
+            (self.failed_reads, self.again_ms) =
+                if is_ok { (0, 0) } else { (self.failed_reads + 1, now_ms + AGAIN_MS) };
+        }
     }
 }
 
 impl SharedPartition {
-    /// Ends the pause of the dead letters, because they may be waiting for this file read.
-    pub fn read_has_ended(&mut self) {
-        if self.outbox.stage == Stage::Idle {
-            self.outbox.again_ms = 0;
-        }
-    }
-
     /// Takes the next step for the records that wait for the dead-letter topic.
     pub fn post_letters(
         &mut self,
@@ -97,13 +102,18 @@ impl SharedPartition {
         figures: &mut ShareFigures,
     ) {
         let now_ms = context.now.mono_ms;
-        if self.outbox.stage == Stage::Building || now_ms < self.outbox.again_ms {
+        if matches!(self.outbox.stage, Stage::Sent { .. }) && self.outbox.again_ms <= now_ms {
+            self.retry_later(context, "its leader does not respond");
+        }
+        if self.outbox.stage != Stage::Idle {
             return;
         }
-        self.outbox.stage = Stage::Idle;
         writers.active.remove(&self.number);
+        if now_ms < self.outbox.again_ms || self.outbox.is_reading {
+            return;
+        }
         let Some(window) = self.window.as_ref().filter(|window| window.dead_runs().next().is_some()) else {
-            self.outbox.chosen = None;
+            (self.outbox.chosen, self.outbox.failing_since_ms) = (None, None);
             return;
         };
         let choose = || (window.dead_runs().take(RUNS_MAX).collect(), window.version());
@@ -119,7 +129,7 @@ impl SharedPartition {
         }
         self.outbox.again_ms = now_ms + TURN_MS;
         let Some(topic) = topic else {
-            self.outbox.again_ms = now_ms + AGAIN_MS;
+            self.retry_later(context, "it cannot be created; create it with `chronik-server topic create`");
             return writers.create_topic(context, &settings.topic);
         };
         if writers.active.len() < WRITERS_MAX
@@ -142,11 +152,12 @@ impl SharedPartition {
         let partition = context.partitions.get(&self.partition)?;
         let (name, log_start, end) = (partition.name.clone(), partition.log_start, partition.high_watermark);
         let first = KafkaOffset(runs.first()?.first);
-        let (originals, below) = match copies && !std::mem::take(&mut self.outbox.is_unreadable) {
+        let (originals, below) = match copies && self.outbox.failed_reads < READS_MAX {
             false => (Vec::new(), end),
             true if first < log_start => (Vec::new(), log_start),
-            true => self.at_hand(context, first, end, true).map(|(found, reached, _)| (found, reached))?,
+            true => self.originals(context, first, end)?,
         };
+        self.outbox.failed_reads = 0;
         let below = below.0.max(first.0 + 1);
         runs.retain(|run| run.first < below);
         runs.iter_mut().for_each(|run| run.end = run.end.min(below));
@@ -160,15 +171,39 @@ impl SharedPartition {
         })
     }
 
+    /// Returns the batches from `first` on and the offset after them, or starts to read them.
+    fn originals(
+        &mut self,
+        context: &mut ShardContext,
+        first: KafkaOffset,
+        end: KafkaOffset,
+    ) -> Option<(Vec<Bytes>, KafkaOffset)> {
+        if self.reading.is_some() {
+            return None;
+        }
+        // The flag is for fetches, which must not fail because of this read.
+        let was_unreadable = std::mem::take(&mut self.is_unreadable);
+        let found = self.at_hand(context, first, end, true);
+        self.outbox.is_reading = self.reading.is_some();
+        if std::mem::replace(&mut self.is_unreadable, was_unreadable) {
+            self.retry_later(context, "they cannot be read from the object store");
+        }
+        found.map(|(batches, reached, _)| (batches, reached))
+    }
+
     /// Sends a finished batch to the leader of the dead-letter partition.
     pub fn letters_built(&mut self, context: &mut ShardContext, letters: Letters) {
-        (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, context.now.mono_ms + AGAIN_MS);
+        (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, 0);
         let snapshot = context.snapshot.clone();
-        let settings = snapshot.groups.settings(&self.key.group).dead_letters.as_ref();
-        let Some(topic) = settings.and_then(|settings| snapshot.topic(&settings.topic)) else { return };
+        // The group's configs may have changed while the batch was built.
+        let Some(settings) = &snapshot.groups.settings(&self.key.group).dead_letters else { return };
+        let is_allowed = |topic: &&Arc<TopicView>| obstacle(settings, Some(topic)).is_none();
+        let Some(topic) = snapshot.topic(&settings.topic).filter(is_allowed) else { return };
         let view = &topic.partitions[self.key.partition.unsigned_abs() as usize % topic.partitions.len()];
         let is_up = |node: &_| *node == context.node || context.nodes_up.contains(node);
-        let Some(node) = view.leader.map(|leader| leader.node).filter(is_up) else { return };
+        let Some(node) = view.leader.map(|leader| leader.node).filter(is_up) else {
+            return self.retry_later(context, "its partition has no leader");
+        };
         let message = ShareMessage {
             asker: self.partition.0.cast_signed(),
             number: self.request_number(context),
@@ -178,7 +213,7 @@ impl SharedPartition {
             ..ShareMessage::default()
         };
         self.outbox.stage = Stage::Sent { number: message.number, end: letters.end };
-        self.outbox.again_ms += u64::from(WRITE_MS);
+        self.outbox.again_ms = context.now.mono_ms + u64::from(WRITE_MS) + AGAIN_MS;
         context.tell(node, PeerMessage::Share { group: view.group, message });
     }
 
@@ -197,7 +232,7 @@ impl SharedPartition {
         match answer.code() {
             ErrorCode::None => figures.dead_letters += self.archive_chosen(end),
             error if error.retriable() && !is_planted(Bug::DeadLetterNotRepeated) => {
-                self.outbox.again_ms = context.now.mono_ms + AGAIN_MS;
+                self.retry_later(context, error.name());
             }
             error => {
                 self.give_up(context, end, &format!("the topic responds with {}", error.name()), figures)
@@ -210,8 +245,7 @@ impl SharedPartition {
         let records = self.archive_chosen(end);
         figures.dead_letters_dropped += records;
         self.outbox.again_ms = context.now.mono_ms + 1;
-        if self.outbox.warns_from_ms <= context.now.mono_ms {
-            self.outbox.warns_from_ms = context.now.mono_ms + WARN_EVERY_MS;
+        if self.may_warn(context) {
             let group = &*self.key.group;
             tracing::warn!(
                 group,
@@ -221,11 +255,31 @@ impl SharedPartition {
         }
     }
 
+    /// Pauses after a temporary failure, and warns if the failures persist.
+    fn retry_later(&mut self, context: &ShardContext, why: &str) {
+        let now_ms = context.now.mono_ms;
+        (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, now_ms + AGAIN_MS);
+        if *self.outbox.failing_since_ms.get_or_insert(now_ms) + WARN_AFTER_MS <= now_ms
+            && self.may_warn(context)
+        {
+            tracing::warn!(group = &*self.key.group, "records are waiting for the dead-letter topic: {why}");
+        }
+    }
+
+    fn may_warn(&mut self, context: &ShardContext) -> bool {
+        let is_due = self.outbox.warns_from_ms <= context.now.mono_ms;
+        if is_due {
+            self.outbox.warns_from_ms = context.now.mono_ms + WARN_EVERY_MS;
+        }
+        is_due
+    }
+
     /// Archives the chosen records below `end`, and returns their number.
     fn archive_chosen(&mut self, end: i64) -> u64 {
         let Some(((runs, _), window)) = self.outbox.chosen.as_mut().zip(self.window.as_mut()) else {
             return 0;
         };
+        self.outbox.failing_since_ms = None;
         let mut count = 0;
         for run in runs.iter_mut().take_while(|run| run.first < end) {
             let first = std::mem::replace(&mut run.first, run.end.min(end));

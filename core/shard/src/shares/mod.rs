@@ -160,9 +160,9 @@ impl ShareLeaders {
     pub(super) fn job_done(&mut self, context: &mut ShardContext, number: u64, done: FileDone) {
         let Some(shared) = self.partitions.get_mut(&number) else { return };
         self.busy.insert(number);
-        shared.read_has_ended();
-        if let Err(error) = shared.job_done(context, done) {
-            shared.outbox.is_unreadable = shared.outbox.is_waiting();
+        let outcome = shared.job_done(context, done);
+        shared.outbox.read_has_ended(outcome.is_ok(), context.now.mono_ms);
+        if let Err(error) = outcome {
             let waiting = shared.waiting.clone();
             return waiting.into_iter().for_each(|request| self.cannot_read(request, number, error));
         }

@@ -142,6 +142,21 @@ fn check_step(items: &[RestoreItem], state: &MetadataState) -> Result<(), String
 }
 
 fn commands_for(item: &RestoreItem, draft: &Draft, snapshot: &Snapshot) -> Result<Vec<Command>, String> {
+    let commands = unchecked_commands(item, draft, snapshot)?;
+    if draft.state.feature_level(crate::command::KAFKA_4_4) == 0
+        && commands.iter().any(super::features::needs_kafka_4_4)
+    {
+        return Err("the backup can be restored once every node of the cluster has been upgraded and is up"
+            .to_owned());
+    }
+    Ok(commands)
+}
+
+fn unchecked_commands(
+    item: &RestoreItem,
+    draft: &Draft,
+    snapshot: &Snapshot,
+) -> Result<Vec<Command>, String> {
     let (state, security) = (&draft.state, draft.state.security());
     Ok(match item {
         RestoreItem::ProducerIds(next) => {

@@ -74,6 +74,7 @@ impl SnapshotBuilder {
             store: Default::default(),
             has_mirrors: false,
             has_kafka_4_4: false,
+            allows_kafka_4_4: false,
             mirrors: Default::default(),
             groups: Arc::default(),
             security: Arc::default(),
@@ -311,6 +312,7 @@ impl SnapshotBuilder {
         self.working.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
         self.working.tiering_level = state.feature_level(TIERING);
         self.working.has_mirrors = state.feature_level(MIRRORS) > 0;
+        self.working.allows_kafka_4_4 = state.feature_level(KAFKA_4_4) > 0;
         self.working.has_kafka_4_4 = state.feature_level(KAFKA_4_4) >= KAFKA_4_4_USED;
         self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
         self.working.features = FinalizedFeatures {

@@ -104,6 +104,12 @@ async fn answer(
     if let Err(fault) = check_enabled(&context.router.snapshot(), kind_of(&request)) {
         return request.refused(fault);
     }
+    let is_static =
+        matches!(&request, ModernRequest::StreamsGroupHeartbeat(beat) if beat.instance_id.is_some());
+    if is_static && !context.router.snapshot().allows_kafka_4_4 {
+        let why = "A streams group can have static members once every node of the cluster has been upgraded and is up.";
+        return request.refused(Fault::new(ErrorCode::InvalidRequest, why));
+    }
     let Some((none, each)) = split(&request) else {
         let mut response = one(context, caller, access, request).await;
         if let ModernResponse::StreamsGroupHeartbeat(answer) = &mut response {
