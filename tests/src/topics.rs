@@ -123,7 +123,8 @@ pub fn alter_group(connection: &mut Connection, group: &str, configs: &[(&str, &
     alter_resource(connection, GROUP_RESOURCE, group, configs);
 }
 
-pub(crate) fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
+#[must_use]
+pub fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
     let config = |(name, value): &(&str, &str)| {
         AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)))
     };

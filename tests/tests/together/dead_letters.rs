@@ -81,7 +81,7 @@ fn a_topic_that_does_not_allow_dead_letters_gets_none_and_the_loss_is_reported()
 }
 
 /// The commit that introduced metadata record 7 and metadata image 8.
-const FORMATS: &str = "FIXTURE";
+const FORMATS: &str = "8fa7d10";
 
 /// Stores a rejected record that waits for a dead-letter topic, which cannot be created because of its name.
 #[test]
