@@ -123,6 +123,7 @@ pub fn alter_group(connection: &mut Connection, group: &str, configs: &[(&str, &
     alter_resource(connection, GROUP_RESOURCE, group, configs);
 }
 
+/// Returns the request that sets configs of one resource.
 #[must_use]
 pub fn alteration(kind: i8, name: &str, configs: &[(&str, &str)]) -> IncrementalAlterConfigsRequest {
     let config = |(name, value): &(&str, &str)| {

@@ -19,7 +19,7 @@ func main() {
 	scenarios := map[string]func(context.Context, string){
 		"roundtrip":           roundtrip,
 		"groups":              groups,
-		"resume":              resume,
+		"resume":              firstOffset,
 		"members":             members,
 		"admin":               admin,
 		"compacted":           compacted,

@@ -188,10 +188,11 @@ final class Tools {
         contains(ok("FeatureCommand", "describe"), "Feature: transaction.version");
         refused("Can't downgrade", "FeatureCommand", "upgrade", "--feature", "transaction.version=1");
         refused("does not support this feature", "FeatureCommand", "upgrade", "--feature", "eligible.leader.replicas.version=1");
+        String level = "(?s).*Feature: transaction.version[^\\n]*FinalizedVersionLevel: %d.*";
         ok("FeatureCommand", "downgrade", "--feature", "transaction.version=1");
-        Checks.eventually("the lower level is told", () -> !ok("FeatureCommand", "describe").contains("FinalizedVersionLevel: 2"));
+        Checks.eventually("the lower level is told", () -> ok("FeatureCommand", "describe").matches(level.formatted(1)));
         ok("FeatureCommand", "upgrade", "--feature", "transaction.version=2");
-        Checks.eventually("the higher level is told", () -> ok("FeatureCommand", "describe").contains("FinalizedVersionLevel: 2"));
+        Checks.eventually("the higher level is told", () -> ok("FeatureCommand", "describe").matches(level.formatted(2)));
         Checks.step("kafka-features");
     }
 

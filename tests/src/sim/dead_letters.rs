@@ -1,7 +1,7 @@
 //! The dead-letter topic of the share group in `sharers`. Owned by the `World`.
 //!
-//! At the end of a run, the topic has every record that was not accepted, with its value. None of its records
-//! was accepted, or delivered again after the delivery that its header names.
+//! At the end of a run, the topic has every record that was not accepted, with its value. Each of its records
+//! was rejected or has reached the delivery limit, and was not delivered again afterwards.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,9 @@ impl World {
             for (offset, record) in &self.sharers.partitions[partition].records {
                 let why = match self.sharers.letters.found.get(&(partition, *offset)) {
                     None if !record.may_be_accepted => "is missing from",
-                    Some(_) if record.accepted_us.is_some() => "was accepted, but is in",
+                    Some(count) if !record.may_be_rejected && *count < self.deliveries_max() => {
+                        "has no cause to be in"
+                    }
                     Some(count) if record.counts.last() > Some(count) => "was delivered after it reached",
                     _ => continue,
                 };

@@ -70,6 +70,7 @@ pub enum MirrorAsk {
 struct Fetcher {
     open: Option<(Term, Cursor)>,
     is_asking: bool,
+    saw_old_end: bool,
     /// The process that it belongs to: the number of times that its node had started.
     starts: u64,
 }
@@ -209,7 +210,11 @@ impl World {
             Some((term, cursor)) => {
                 cursor.skip_to(start);
                 let response = source.fetch(cursor.next_fetch().0.0, self.rng.random_range(1..9));
-                let high_watermark = KafkaOffset(source.end);
+                // Kafka's high watermark may be older than the batches of the response, but never twice in a row.
+                fetcher.saw_old_end = !fetcher.saw_old_end && self.rng.random_bool(0.2);
+                let high_watermark = KafkaOffset(
+                    (source.end - 2 * i64::from(fetcher.saw_old_end)).max(source.start + 1).min(source.end),
+                );
                 let fetched =
                     Fetched { records: &response.records, aborted: response.aborted, high_watermark };
                 cursor.convert(fetched, &mut converted).map_err(|why| format!("{}: {why}", TOPICS[topic]))?;

@@ -95,8 +95,8 @@ pub(super) struct Record {
     /// The value of the partition's `lost_count` when this record was produced or last delivered.
     lost_before: usize,
     pub(super) may_be_accepted: bool,
-    may_be_rejected: bool,
-    pub(super) accepted_us: Option<u64>,
+    pub(super) may_be_rejected: bool,
+    accepted_us: Option<u64>,
 }
 
 /// A request from a share group member.
@@ -115,7 +115,7 @@ pub enum ShareConsumerRequest {
 }
 
 impl World {
-    fn deliveries_max(&self) -> i16 {
+    pub(super) fn deliveries_max(&self) -> i16 {
         if self.plan.seed.is_multiple_of(3) { 3 } else { 10 }
     }
 

@@ -5,7 +5,7 @@ use chronik_tests::broker::Broker;
 use chronik_tests::process::{Process, free_port, soon};
 use chronik_tests::toolchain::{self, Toolchain};
 use chronik_tests::wire::Connection;
-use chronik_tests::{http, lock, paths, records};
+use chronik_tests::{lock, paths, records};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -55,9 +55,21 @@ impl Registry {
 
     /// Sends a request, asserts that it succeeds, and returns the response body.
     fn ask(&self, method: &str, path: &str, body: &str) -> Value {
-        let path = format!("/apis/ccompat/v7{path}");
-        match http::ask(&self.address, method, &path, body, ANSWER_TIMEOUT) {
-            Ok((200, body)) => serde_json::from_str(&body).expect("the response is JSON"),
+        // The connection is kept alive, because a busy registry sometimes closes an HTTP/1.0 one without a response.
+        let agent = ureq::Agent::config_builder()
+            .proxy(None)
+            .timeout_global(Some(ANSWER_TIMEOUT))
+            .build()
+            .new_agent();
+        let request = ureq::http::Request::builder()
+            .method(method)
+            .uri(format!("http://{}/apis/ccompat/v7{path}", self.address))
+            .header("Content-Type", "application/json");
+        match agent
+            .run(request.body(body).unwrap())
+            .and_then(|mut response| response.body_mut().read_to_string())
+        {
+            Ok(body) => serde_json::from_str(&body).expect("the response is JSON"),
             failure => panic!("{method} {path}: {failure:?}\n{}", self.log()),
         }
     }

@@ -100,6 +100,8 @@ pub struct Cursor {
     /// The offset below which the source's records are gone or not wanted.
     start: KafkaOffset,
     expected: Option<Fingerprint>,
+    /// The base offset of the last batch that was left out because it was beyond the high watermark.
+    beyond_end: Option<KafkaOffset>,
 }
 
 impl Cursor {
@@ -107,7 +109,14 @@ impl Cursor {
     #[must_use]
     pub fn new(end: KafkaOffset, last: Option<Fingerprint>) -> Self {
         let fetch_offset = last.map_or(end, |last| last.base);
-        Self { end, fetch_offset, epoch: LeaderEpoch::UNKNOWN, start: KafkaOffset(0), expected: last }
+        Self {
+            end,
+            fetch_offset,
+            epoch: LeaderEpoch::UNKNOWN,
+            start: KafkaOffset(0),
+            expected: last,
+            beyond_end: None,
+        }
     }
 
     /// Returns the offset that follows the converted batches.
@@ -147,10 +156,14 @@ impl Cursor {
             if info.base_offset < previous_end {
                 return Err(MirrorError::Overlap { base: info.base_offset, end: previous_end });
             }
-            // The checksum does not cover the base offset.
+            // The checksum does not cover the base offset. Kafka may return batches that were committed after it
+            // took the high watermark for the response, but its next response covers them.
             if info.next_offset() > self.end && info.base_offset >= fetched.high_watermark {
                 let (base, high_watermark) = (info.base_offset, fetched.high_watermark);
-                return Err(MirrorError::BeyondEnd { base, high_watermark });
+                if self.beyond_end.replace(base) == Some(base) {
+                    return Err(MirrorError::BeyondEnd { base, high_watermark });
+                }
+                return self.fill_to(previous_end, out);
             }
             previous_end = info.next_offset();
             let is_copied = aborts.is_visible(&info, batch);

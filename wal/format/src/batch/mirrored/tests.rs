@@ -133,7 +133,6 @@ fn an_invalid_batch_ends_the_conversion_after_the_valid_ones() {
         (plain(1, 2), "overlaps"),
         (plain(-5, 2), "overlaps"),
         (plain(i64::MAX - 1, 2), "would overflow"),
-        (plain(4, 2), "beyond its high watermark"),
     ] {
         let converted = convert(&mut from(0), &[plain(0, 2), batch], &[], 4);
         assert!(
@@ -143,4 +142,13 @@ fn an_invalid_batch_ends_the_conversion_after_the_valid_ones() {
     }
     assert!(convert(&mut from(0), &[plain(i64::MAX - 9, 2)], &[], i64::MAX).contains("above 2^42"));
     assert!(convert(&mut from(1), &[plain(0, 2)], &[], 2).contains("overlaps"));
+}
+
+#[test]
+fn a_batch_that_was_committed_during_the_fetch_waits_for_the_next_response() {
+    let mut cursor = from(0);
+    assert_eq!(convert(&mut cursor, &[plain(0, 2), plain(2, 1)], &[], 2), "0-1:2");
+    assert_eq!(convert(&mut cursor, &[plain(2, 1), plain(3, 1)], &[], 3), "2-2:1");
+    let beyond = "the source's batch at offset 3 is beyond its high watermark 3";
+    assert_eq!(convert(&mut cursor, &[plain(3, 1)], &[], 3), beyond);
 }
