@@ -489,8 +489,8 @@ mod tests {
 
     #[test]
     fn newer_and_malformed_records_are_refused() {
-        let newer = br#"{"version":7,"command":{"type":"something_new"}}"#;
-        assert!(matches!(decode(newer), Err(DecodeError::Newer(7))));
+        let newer = br#"{"version":99,"command":{"type":"something_new"}}"#;
+        assert!(matches!(decode(newer), Err(DecodeError::Newer(99))));
         assert!(matches!(decode(b"{}"), Err(DecodeError::Malformed(_))));
         let unknown = br#"{"version":1,"command":{"type":"something_new"}}"#;
         assert!(matches!(decode(unknown), Err(DecodeError::Malformed(_))));

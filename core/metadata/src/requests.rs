@@ -95,6 +95,9 @@ pub enum ControllerRequest {
     AutoCreate(Vec<String>),
     /// Announces that the first consumer or streams group is about to be created.
     UseGroups,
+    /// Announces that a streams group is about to get the cluster's first static member. Sent only if every
+    /// node supports the features of Kafka 4.4.
+    UseKafka44,
     /// Requests a block of producer ids for a node. The block is delivered through the metadata log.
     ProducerIds(NodeId),
     /// Registers a node that has started or changed its addresses.

@@ -1,5 +1,5 @@
-//! Kills the coordinator of a streams group while the group's internal topics are being created. Each topic
-//! must be created exactly once.
+//! Tests the metadata changes that streams groups cause: their internal topics, each of which must be created
+//! exactly once, and the feature level that a static member raises.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,13 @@ use chronik_net::codec::Uuid;
 use chronik_net::codec::modern::{
     InternalTopic, ModernRequest, ModernResponse, StreamsHeartbeat, Subtopology, Topology,
 };
+use chronik_tests::broker::Broker;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::lock;
 use chronik_tests::process::eventually;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::transactions::find_coordinator;
+use chronik_tests::wire::Connection;
 
 const STORES: usize = 8;
 const PARTITIONS: usize = 2;
@@ -75,5 +77,30 @@ fn internal_topics_are_created_once_whenever_the_coordinator_is_killed() {
         let after = made(&cluster, 1, group);
         assert!(after.values().eq(&[PARTITIONS; STORES]), "{group}: {after:?}");
         assert!(before.keys().all(|id| after.contains_key(id)), "{group}: {before:?} became {after:?}");
+    }
+}
+
+#[test]
+fn a_static_member_rules_out_older_nodes() {
+    let _machine = lock::machine_shared();
+    let broker = Broker::start("streams-static");
+    let mut connection = Connection::open(&broker.address());
+    find_coordinator(&mut connection, 0, "any");
+    for (group, instance_id) in [("dynamic", None), ("static", Some("host".into()))] {
+        let ModernRequest::StreamsGroupHeartbeat(beat) = joining(group) else { unreachable!() };
+        let is_static = instance_id.is_some();
+        let request = ModernRequest::StreamsGroupHeartbeat(StreamsHeartbeat { instance_id, ..beat });
+        eventually(
+            "the member joins",
+            FORM_TIMEOUT,
+            || matches!(connection.ask_modern(&request), ModernResponse::StreamsGroupHeartbeat(answer) if answer.fault.is_none()),
+        );
+        let mut grep = std::process::Command::new("grep");
+        grep.args(["-rqF", r#""name":"kafka.4.4","level":2"#]).arg(broker.data_dir());
+        assert_eq!(
+            grep.status().expect("grep starts").success(),
+            is_static,
+            "the metadata log after {group}"
+        );
     }
 }

@@ -114,7 +114,16 @@ impl Controller {
 
     /// Marks the groups feature as used, before the first consumer, share or streams group is created.
     pub fn plan_use_of_groups(&mut self) -> Plan<()> {
-        let mark = (self.speculative.feature_level(GROUPS) > 0).then(|| set(GROUPS, GROUPS_USED));
+        self.plan_use(GROUPS, GROUPS_USED)
+    }
+
+    /// Marks the features of Kafka 4.4 as used, before a streams group gets the first static member.
+    pub fn plan_use_of_kafka_4_4(&mut self) -> Plan<()> {
+        self.plan_use(KAFKA_4_4, KAFKA_4_4_USED)
+    }
+
+    fn plan_use(&mut self, feature: &str, used: i16) -> Plan<()> {
+        let mark = (self.speculative.feature_level(feature) > 0).then(|| set(feature, used));
         self.finish(mark.into_iter().collect(), (), Vec::new())
     }
 

@@ -160,6 +160,7 @@ enum RequestHead {
         change: TokenChange,
     },
     UseGroups,
+    UseKafka44,
     AutoCreate {
         names: Vec<String>,
     },
@@ -311,6 +312,7 @@ fn request_head(request: &ControllerRequest, out: &mut BytesMut) -> RequestHead 
         }
         ControllerRequest::AlterToken(change) => return RequestHead::AlterToken { change: change.clone() },
         ControllerRequest::UseGroups => return RequestHead::UseGroups,
+        ControllerRequest::UseKafka44 => return RequestHead::UseKafka44,
         ControllerRequest::AutoCreate(names) => return RequestHead::AutoCreate { names: names.clone() },
         ControllerRequest::ProducerIds(node) => return RequestHead::ProducerIds { node: *node },
         ControllerRequest::Register(node, broker) => {
@@ -334,6 +336,7 @@ fn request_of(head: RequestHead, message: &mut Bytes) -> Result<ControllerReques
         RequestHead::AlterPasswords { changes } => return Ok(ControllerRequest::AlterPasswords(changes)),
         RequestHead::AlterToken { change } => return Ok(ControllerRequest::AlterToken(change)),
         RequestHead::UseGroups => return Ok(ControllerRequest::UseGroups),
+        RequestHead::UseKafka44 => return Ok(ControllerRequest::UseKafka44),
         RequestHead::AutoCreate { names } => return Ok(ControllerRequest::AutoCreate(names)),
         RequestHead::ProducerIds { node } => return Ok(ControllerRequest::ProducerIds(node)),
         RequestHead::Register { node, broker } => return Ok(ControllerRequest::Register(node, broker)),

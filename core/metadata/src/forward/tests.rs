@@ -37,6 +37,7 @@ fn client_and_node_requests_round_trip() {
     round_trip(ControllerRequest::Limited(mutator, Box::new(deletion)));
     round_trip(ControllerRequest::AutoCreate(vec!["a".to_owned(), "é".to_owned()]));
     round_trip(ControllerRequest::ProducerIds(NodeId(3)));
+    round_trip(ControllerRequest::UseKafka44);
     let broker = Broker {
         directory: Uuid::from_u128(1),
         incarnation: Uuid::from_u128(2),

@@ -187,10 +187,9 @@ pub struct Snapshot {
     pub store: StoreState,
     /// Whether a mirror has ever been started. If so, nodes that do not support mirrors are rejected.
     pub has_mirrors: bool,
-    /// Whether a feature or config of Kafka 4.4 has been used, so that older nodes are rejected.
-    pub has_kafka_4_4: bool,
-    /// Whether every node supports the features of Kafka 4.4.
-    pub allows_kafka_4_4: bool,
+    /// The level of [`crate::command::KAFKA_4_4`]. From [`crate::command::KAFKA_4_4_USED`] on, nodes that do not
+    /// support it are rejected.
+    pub kafka_4_4_level: i16,
     /// The sources and the mirror topics.
     pub mirrors: MirrorState,
     /// Users, ACLs, tokens and quotas.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use chronik_core_metadata::command::RequestId;
 use chronik_core_metadata::controller::acls::NOT_YET;
 use chronik_core_metadata::forward::{Answer, Ask, decode_answer, encode_answer, encode_ask};
-use chronik_net_codec::peer_protocol::{GROUPS_FROM, SECURITY_FROM};
+use chronik_net_codec::peer_protocol::{GROUPS_FROM, KAFKA_4_4_FROM, SECURITY_FROM};
 use chronik_raft::leadership::Leadership;
 use chronik_wal::types::{NodeId, RaftGroupId, RaftIndex};
 use kafka_protocol::ResponseError;
@@ -195,8 +195,12 @@ impl ControllerHost {
             let refusal = ControllerReply::Refused(ResponseError::UnsupportedVersion, NOT_YET.to_owned());
             return self.end_forward(context, sequence, Some(refusal));
         }
-        if matches!(*forward.request, ControllerRequest::UseGroups) && context.is_older_than(to, GROUPS_FROM)
-        {
+        let known_from = match *forward.request {
+            ControllerRequest::UseGroups => Some(GROUPS_FROM),
+            ControllerRequest::UseKafka44 => Some(KAFKA_4_4_FROM),
+            _ => None,
+        };
+        if known_from.is_some_and(|version| context.is_older_than(to, version)) {
             return self.end_forward(context, sequence, None);
         }
         forward.stage = Stage::Sent { to, at_ms: now_ms };

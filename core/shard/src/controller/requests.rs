@@ -143,6 +143,9 @@ impl ControllerHost {
                     Err(refusal) => ControllerReply::Refused(refusal.code, refusal.message),
                 })
             }
+            ControllerRequest::UseKafka44 => {
+                controller.plan_use_of_kafka_4_4().map(|()| ControllerReply::Done)
+            }
             ControllerRequest::UseGroups => controller.plan_use_of_groups().map(|()| ControllerReply::Done),
             // DescribeQuorum is handled by the caller, and a `Limited` request never wraps another.
             ControllerRequest::DescribeQuorum(_) | ControllerRequest::Limited(..) => return None,

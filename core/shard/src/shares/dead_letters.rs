@@ -112,7 +112,9 @@ impl SharedPartition {
         if now_ms < self.outbox.again_ms || self.outbox.is_reading {
             return;
         }
-        let Some(window) = self.window.as_ref().filter(|window| window.dead_runs().next().is_some()) else {
+        let has_topic = context.snapshot.groups.settings(&self.key.group).dead_letters.is_some();
+        let window = self.window.as_ref().filter(|window| has_topic && window.dead_runs().next().is_some());
+        let Some(window) = window else {
             (self.outbox.chosen, self.outbox.failing_since_ms) = (None, None);
             return;
         };
@@ -200,8 +202,7 @@ impl SharedPartition {
         let is_allowed = |topic: &&Arc<TopicView>| obstacle(settings, Some(topic)).is_none();
         let Some(topic) = snapshot.topic(&settings.topic).filter(is_allowed) else { return };
         let view = &topic.partitions[self.key.partition.unsigned_abs() as usize % topic.partitions.len()];
-        let is_up = |node: &_| *node == context.node || context.nodes_up.contains(node);
-        let Some(node) = view.leader.map(|leader| leader.node).filter(is_up) else {
+        let Some(node) = context.reachable_leader(view) else {
             return self.retry_later(context, "its partition has no leader");
         };
         let message = ShareMessage {

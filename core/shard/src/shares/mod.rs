@@ -19,6 +19,7 @@ mod state;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use chronik_core_metadata::snapshot::PartitionView;
 use chronik_net_codec::ErrorCode;
 use chronik_wal::partition::FileDone;
 use chronik_wal::types::{NodeId, RaftGroupId};
@@ -216,11 +217,15 @@ impl ShardContext {
                 self.snapshot.coordinator_partition(SHARE_STATE, &key.coordinator_key()).map(|(_, view)| view)
             }
         };
-        let leader = view.and_then(|view| Some((view.group, view.leader?.node)));
-        match leader.filter(|(_, node)| *node == self.node || self.nodes_up.contains(node)) {
+        match view.and_then(|view| Some((view.group, self.reachable_leader(view)?))) {
             Some((group, node)) => self.tell(node, PeerMessage::Share { group, message }),
             None => self.answer_share(self.node, message.answer(ErrorCode::CoordinatorNotAvailable)),
         }
+    }
+
+    /// Returns the leader of a partition if it is this node or a node that is up.
+    fn reachable_leader(&self, view: &PartitionView) -> Option<NodeId> {
+        Some(view.leader?.node).filter(|node| *node == self.node || self.nodes_up.contains(node))
     }
 
     pub(super) fn answer_share(&mut self, to: NodeId, message: ShareMessage) {

@@ -167,17 +167,20 @@ fn features_of_kafka_4_4_wait_for_every_node() {
     let leader = cluster.leader(RaftGroupId::METADATA);
     let (older, levels) = (leader % 3 + 1, |cluster: &Cluster| {
         let snapshot = &cluster[leader].shard.context.snapshot;
-        (snapshot.features.group_versions, snapshot.has_kafka_4_4)
+        (snapshot.features.group_versions, snapshot.kafka_4_4_level)
     });
     cluster[leader].handle(Event::OlderNode(NodeId(older), chronik_net_codec::peer_protocol::MIRRORS_FROM));
     cluster.advance(1_000);
-    assert_eq!(levels(&cluster), ([1, 1, 1], false));
+    assert_eq!(levels(&cluster), ([1, 1, 1], 0));
+    let request = Box::new(ControllerRequest::UseKafka44);
+    cluster.answer(leader, Request::Controller { request, timeout_ms: 10_000 });
+    assert_eq!(levels(&cluster).1, 0, "a feature that is not available cannot be marked as used");
     assert_eq!(try_topic(&mut cluster, "dlq.jobs", ENABLE), INVALID_CONFIG);
     cluster.kill(older, true);
     cluster.advance(1_000);
     cluster.restart(older);
     cluster.advance(1_000);
-    assert_eq!(levels(&cluster), ([1, 2, 1], false));
+    assert_eq!(levels(&cluster), ([1, 2, 1], 1));
     assert_eq!(try_topic(&mut cluster, "dlq.jobs", ENABLE), 0);
-    assert_eq!(levels(&cluster), ([1, 2, 1], true), "older nodes are rejected from now on");
+    assert_eq!(levels(&cluster), ([1, 2, 1], 2), "older nodes are rejected from now on");
 }

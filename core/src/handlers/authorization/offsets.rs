@@ -33,10 +33,17 @@ impl Judge<'_> {
     /// Returns the error for a topic, or `None` if the operation is allowed. The request's version determines
     /// whether `name` or `id` identifies the topic.
     fn refuse_topic(&self, operation: Operation, name: &str, id: &uuid::Uuid) -> Option<ResponseError> {
-        let name = match self.version >= BY_ID_FROM {
-            true => self.name_of(id),
-            false => Some(name),
-        };
+        self.refuse_topic_by(operation, name, (self.version >= BY_ID_FROM).then_some(*id))
+    }
+
+    /// Returns the error for the topic with `id`, or for the topic `name` if there is no id.
+    fn refuse_topic_by(
+        &self,
+        operation: Operation,
+        name: &str,
+        id: Option<uuid::Uuid>,
+    ) -> Option<ResponseError> {
+        let name = id.map_or(Some(name), |id| self.name_of(&id));
         let Some(name) = name else { return Some(ResponseError::UnknownTopicId) };
         (!self.may_topic(operation, name)).then_some(DENIED)
     }
@@ -79,11 +86,7 @@ impl Judge<'_> {
         let mut refused = TxnOffsetCommitResponse::default();
         request.topics.retain(|topic| {
             let id = txn_offsets_by_id::topic_id(self.version, &topic.name);
-            let code = match id.map_or(Some(&**topic.name), |id| self.name_of(&id)) {
-                Some(name) if self.may_topic(Operation::Read, name) => return true,
-                Some(_) => DENIED,
-                None => ResponseError::UnknownTopicId,
-            };
+            let Some(code) = self.refuse_topic_by(Operation::Read, &topic.name, id) else { return true };
             let asked = TxnOffsetCommitRequest::default().with_topics(vec![topic.clone()]);
             let answer = groups::refused(self.version, RequestKind::TxnOffsetCommit(asked), code);
             if let Response::TxnOffsetCommit(answer) = answer {

@@ -48,6 +48,7 @@ use uuid::Uuid;
 use self::members::Addresses;
 use crate::config::endpoint::Endpoint;
 use crate::config::timing::RaftTiming;
+use crate::metadata::command::KAFKA_4_4_USED;
 use crate::metadata::snapshot::Snapshot;
 use crate::runtime::pump::MailboxItem;
 use crate::runtime::router::{Inbound, Router};
@@ -289,7 +290,7 @@ impl Peers {
                 && before.has_write_caching == snapshot.has_write_caching
                 && before.tiering_level == snapshot.tiering_level
                 && before.has_mirrors == snapshot.has_mirrors
-                && before.has_kafka_4_4 == snapshot.has_kafka_4_4
+                && before.kafka_4_4_level == snapshot.kafka_4_4_level
         });
         let same_cluster = before.as_ref().is_some_and(|before| before.cluster_id == snapshot.cluster_id);
         if same_nodes && same_cluster {
@@ -304,7 +305,7 @@ impl Peers {
             let _ = self.notices.send(Notice::Cluster(id.clone()));
         }
         let Some(network) = &self.network else { return };
-        if snapshot.has_kafka_4_4 {
+        if snapshot.kafka_4_4_level >= KAFKA_4_4_USED {
             network.registry.refuse_below(KAFKA_4_4_FROM);
         } else if snapshot.has_mirrors {
             network.registry.refuse_below(MIRRORS_FROM);

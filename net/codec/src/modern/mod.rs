@@ -33,8 +33,8 @@ macro_rules! messages {
             $($api($response),)*
         }
 
-        messages!(@coded ModernRequest request_layout $($api)*);
-        messages!(@coded ModernResponse response_layout $($api)*);
+        messages!(@coded ModernRequest, request_layout, $($api)*);
+        messages!(@coded ModernResponse, |_: ApiKey, version: i16| version, $($api)*);
 
         impl ModernRequest {
             fn empty_response(&self) -> ModernResponse {
@@ -58,7 +58,7 @@ macro_rules! messages {
         }
         pub(super) use modern_api;
     };
-    (@coded $name:ident $layout:ident $($api:ident)*) => {
+    (@coded $name:ident, $layout:expr, $($api:ident)*) => {
         impl $name {
             /// Returns the API of this message.
             #[must_use]
@@ -108,10 +108,6 @@ messages! {
 /// changed only for streams groups.
 fn request_layout(api: ApiKey, version: i16) -> i16 {
     if matches!(api, ApiKey::ConsumerGroupDescribe | ApiKey::ShareGroupDescribe) { 0 } else { version }
-}
-
-fn response_layout(_: ApiKey, version: i16) -> i16 {
-    version
 }
 
 impl ModernRequest {

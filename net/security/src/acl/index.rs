@@ -147,7 +147,7 @@ enum Hosts {
     Every,
     Range(IpNet),
     /// The binding's host is not a valid address.
-    Nobody,
+    Invalid,
 }
 
 /// A binding, preprocessed for fast lookups.
@@ -163,7 +163,7 @@ impl Rule {
     fn new(binding: &Arc<Binding>) -> Self {
         let hosts = match binding.host.as_str() {
             EVERY_NAME => Hosts::Every,
-            host => addresses(host).map_or(Hosts::Nobody, Hosts::Range),
+            host => addresses(host).map_or(Hosts::Invalid, Hosts::Range),
         };
         let operations = decided_by(binding.operation, binding.permission);
         Self { binding: Arc::clone(binding), hosts, operations }
@@ -177,7 +177,7 @@ impl Rule {
         match self.hosts {
             Hosts::Every => true,
             Hosts::Range(range) => range.contains(&from),
-            Hosts::Nobody => false,
+            Hosts::Invalid => false,
         }
     }
 

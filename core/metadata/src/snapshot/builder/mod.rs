@@ -21,7 +21,7 @@ use uuid::Uuid;
 use super::{Departures, FinalizedFeatures, Leader, PartitionView, Snapshot, TopicView};
 use crate::chunk_map::ChunkMap;
 use crate::command::{
-    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4, KAFKA_4_4_USED, MIRRORS, Replica, TIERING,
+    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4, MIRRORS, Replica, TIERING,
     TRANSACTION_VERSION, WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::groups::GroupRules;
@@ -73,8 +73,7 @@ impl SnapshotBuilder {
             tiering_level: 0,
             store: Default::default(),
             has_mirrors: false,
-            has_kafka_4_4: false,
-            allows_kafka_4_4: false,
+            kafka_4_4_level: 0,
             mirrors: Default::default(),
             groups: Arc::default(),
             security: Arc::default(),
@@ -312,8 +311,7 @@ impl SnapshotBuilder {
         self.working.has_write_caching = state.feature_level(WRITE_CACHING) >= WRITE_CACHING_USED;
         self.working.tiering_level = state.feature_level(TIERING);
         self.working.has_mirrors = state.feature_level(MIRRORS) > 0;
-        self.working.allows_kafka_4_4 = state.feature_level(KAFKA_4_4) > 0;
-        self.working.has_kafka_4_4 = state.feature_level(KAFKA_4_4) >= KAFKA_4_4_USED;
+        self.working.kafka_4_4_level = state.feature_level(KAFKA_4_4);
         self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
         self.working.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),

@@ -35,6 +35,7 @@ use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::dispatch::{Later, Outcome, frame};
 use crate::handlers::groups::{self, Caller};
 use crate::handlers::meter::Meter;
+use crate::metadata::command::KAFKA_4_4_USED;
 use crate::metadata::names::{CONSUMER_OFFSETS, SHARE_STATE};
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
@@ -104,9 +105,7 @@ async fn answer(
     if let Err(fault) = check_enabled(&context.router.snapshot(), kind_of(&request)) {
         return request.refused(fault);
     }
-    let is_static =
-        matches!(&request, ModernRequest::StreamsGroupHeartbeat(beat) if beat.instance_id.is_some());
-    if is_static && !context.router.snapshot().allows_kafka_4_4 {
+    if is_static(&request) && context.router.snapshot().kafka_4_4_level == 0 {
         let why = "A streams group can have static members once every node of the cluster has been upgraded and is up.";
         return request.refused(Fault::new(ErrorCode::InvalidRequest, why));
     }
@@ -122,6 +121,11 @@ async fn answer(
         response.extend(one(context, caller, access, request).await);
     }
     response
+}
+
+/// Whether a request comes from a static member of a streams group.
+fn is_static(request: &ModernRequest) -> bool {
+    matches!(request, ModernRequest::StreamsGroupHeartbeat(beat) if beat.instance_id.is_some())
 }
 
 /// Splits a request for several groups. Returns a copy of the request with an empty group list, from which
@@ -229,13 +233,17 @@ async fn is_ready_for(context: &Rc<HandlerContext>, request: &ModernRequest) -> 
     if !context.router.snapshot().has_groups {
         ask(context, ControllerRequest::UseGroups, CHANGE_MS).await;
     }
+    let lacks_mark = || is_static(request) && context.router.snapshot().kafka_4_4_level < KAFKA_4_4_USED;
+    if lacks_mark() {
+        ask(context, ControllerRequest::UseKafka44, CHANGE_MS).await;
+    }
     let lacks_topic =
         || kind_of(request) == Kind::Share && context.router.snapshot().topic(SHARE_STATE).is_none();
     let has_groups = context.router.snapshot().has_groups;
     if has_groups && lacks_topic() {
         ask(context, ControllerRequest::AutoCreate(vec![SHARE_STATE.to_owned()]), CHANGE_MS).await;
     }
-    has_groups && !lacks_topic()
+    has_groups && !lacks_topic() && !lacks_mark()
 }
 
 /// Creates the missing internal topics of a streams application, using the member's permissions and quota. A
