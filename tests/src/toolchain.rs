@@ -44,6 +44,8 @@ pub enum Toolchain {
     Kcat,
     /// Chromium, installed as an operating system package. It renders the output of `chronik-bench --report`.
     Chromium,
+    /// Prometheus and `promtool`, unpacked from their Debian package.
+    Prometheus,
 }
 
 impl Toolchain {
@@ -58,6 +60,7 @@ impl Toolchain {
             Toolchain::Node => "node",
             Toolchain::Kcat => "kcat",
             Toolchain::Chromium => "chromium",
+            Toolchain::Prometheus => "prometheus",
         }
     }
 
@@ -65,7 +68,7 @@ impl Toolchain {
     /// Panics with a one-line message if the setup fails.
     #[must_use]
     pub fn ready(self) -> bool {
-        static DONE: [OnceLock<()>; 7] = [const { OnceLock::new() }; 7];
+        static DONE: [OnceLock<()>; 8] = [const { OnceLock::new() }; 8];
         assert_test_is_ignored(self.name());
         let skipped = std::env::var("CHRONIK_SKIP_CLIENTS").unwrap_or_default();
         if skipped.split(',').any(|name| name.trim() == self.name()) {
@@ -84,6 +87,7 @@ impl Toolchain {
             Toolchain::Registry => set_up_registry(),
             Toolchain::Go => set_up_go(),
             Toolchain::Node => set_up_node(),
+            Toolchain::Prometheus => set_up_prometheus(),
             Toolchain::Kcat => self.run(Command::new("kcat").arg("-V"), INSTALL_PACKAGE),
             Toolchain::Chromium => self.run(Command::new("chromium").arg("--version"), INSTALL_PACKAGE),
         }
@@ -170,6 +174,13 @@ pub fn go_program() -> PathBuf {
 #[must_use]
 pub fn node_modules() -> PathBuf {
     paths::clients().join("node/node_modules")
+}
+
+/// Returns the path of `prometheus` or `promtool`. A program on `PATH` is used unless there is an unpacked one.
+#[must_use]
+pub fn prometheus(program: &str) -> PathBuf {
+    let unpacked = paths::clients().join("prometheus/usr/bin").join(program);
+    if unpacked.exists() { unpacked } else { program.into() }
 }
 
 /// Returns the S3 server versitygw, which is built from its Go module on first use.
@@ -313,6 +324,33 @@ fn set_up_registry() {
     tool.run(Command::new("tar").current_dir(&directory).arg("-xzf").arg(&archive), "install tar");
     std::fs::remove_file(archive).expect("the archive can be removed");
     stamp(&directory, REGISTRY.as_bytes());
+}
+
+/// Unpacks the package instead of installing it, because installing would add a user and start a service.
+fn set_up_prometheus() {
+    let directory = paths::clients().join("prometheus");
+    let tool = Toolchain::Prometheus;
+    let remedy = "put prometheus and promtool on PATH";
+    // Some releases of Debian have both programs in the first package.
+    for program in ["prometheus", "promtool"] {
+        if Command::new(prometheus(program)).arg("--version").output().is_ok_and(|run| run.status.success()) {
+            continue;
+        }
+        // A private copy of the package lists is never stale, and needs no root.
+        let download = paths::scratch("prometheus-package");
+        let apt = || {
+            let mut apt = Command::new("apt-get");
+            for option in ["Dir::State::Lists", "Dir::Cache"] {
+                apt.arg("-o").arg(format!("{option}={}", download.path().display()));
+            }
+            apt.current_dir(download.path());
+            apt
+        };
+        tool.run(apt().arg("update"), remedy);
+        tool.run(apt().args(["download", program]), remedy);
+        let package = sources(download.path(), &[".deb"]).pop().expect("apt-get fetched the package");
+        tool.run(Command::new("dpkg-deb").arg("--extract").arg(package).arg(&directory), remedy);
+    }
 }
 
 fn set_up_go() {

@@ -187,7 +187,7 @@ fn generated_tables_match_the_code() {
 }
 
 /// Third-party programs. The manual may show their commands, but this test does not check their arguments.
-const OF_OTHERS: [&str; 17] = [
+const OF_OTHERS: [&str; 18] = [
     "apt",
     "chromium",
     "curl",
@@ -198,6 +198,7 @@ const OF_OTHERS: [&str; 17] = [
     "mv",
     "openssl",
     "pidof",
+    "promtool",
     "seq",
     "sudo",
     "systemctl",

@@ -199,6 +199,8 @@ pub struct Totals {
     pub wal_used_bytes: u64,
     /// Bytes of WAL frames that are waiting for the next WAL write.
     pub wal_pending_bytes: u64,
+    /// The node's `disk_reserve`, which is the same on every shard.
+    pub disk_reserve_bytes: u64,
     /// Pending produce requests (this shard's parts of them).
     pub produces: usize,
     /// Pending produce requests that wait for memory or WAL space.
@@ -306,6 +308,7 @@ impl Shard {
             tail_bytes: self.context.driver.tail_bytes() as u64,
             wal_used_bytes: self.context.wal.used_bytes(),
             wal_pending_bytes: self.context.wal.pending_bytes() as u64,
+            disk_reserve_bytes: self.context.limits.disk_reserve_bytes,
             produces: requests.produces,
             stalled: requests.stalled,
             fetches: requests.fetches,

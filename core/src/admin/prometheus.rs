@@ -201,6 +201,14 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
     by_shard_report(families, answers, |totals| totals.partitions as u64);
     families.gauge("chronik_shard_size_bytes", "Size of the partition logs of all replicas on the shard.");
     by_shard_report(families, answers, |totals| totals.log_bytes);
+    if let Some(report) = answers.reports.first() {
+        families
+            .gauge(
+                "chronik_disk_reserve_bytes",
+                "Free space on the data directory's disk at which Produce requests are rejected (disk_reserve).",
+            )
+            .set(vec![], report.totals.disk_reserve_bytes);
+    }
     families.counter(
         "chronik_shard_mail_total",
         "Message batches sent to other shards of this node. A request that arrives on the shard that owns \

@@ -190,6 +190,12 @@ impl Secured {
         self.done(&format!("user add {name} {both} --password-file {}", file.display()));
     }
 
+    /// Address of a node's admin endpoint, with the host name of its certificate.
+    #[must_use]
+    pub fn admin_address(&self, id: i32) -> String {
+        format!("localhost:{}", self.ports[&id].admin)
+    }
+
     /// Fetches `path` from a node's admin endpoint as the administrator.
     #[must_use]
     pub fn admin_page(&self, id: i32, path: &str) -> String {
@@ -197,7 +203,7 @@ impl Secured {
         let mut curl = Command::new("curl");
         curl.args(["--fail", "--silent", "--show-error", "--cacert"]).arg(files.join("ca.pem"));
         curl.arg("--cert").arg(files.join("admin.pem")).arg("--key").arg(files.join("admin.key"));
-        curl.arg(format!("https://localhost:{}{path}", self.ports[&id].admin));
+        curl.arg(format!("https://{}{path}", self.admin_address(id)));
         succeeded(path, curl.output().expect("curl starts"))
     }
 

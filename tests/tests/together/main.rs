@@ -45,6 +45,7 @@ mod mirror_kafka;
 mod mirror_maker;
 mod mirror_sources;
 mod mirror_topics;
+mod monitoring;
 mod namespaces;
 mod packages;
 mod peer_shards;
