@@ -40,7 +40,7 @@
 //! 2. [`node`]: startup, recovery, shutdown.
 //! 3. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
 //!    `dispatch.rs`. `admin`: the HTTP endpoint. [`security`]: authentication and authorization.
-//! 4. `mirror`: the threads that copy topics from other clusters.
+//! 4. `mirror`: the threads that copy topics from other clusters. `client_metrics`: the metrics that clients push.
 //! 5. `runtime`: the I/O around a running shard.
 //!
 //! # Re-exported crates
@@ -61,6 +61,7 @@
 
 pub(crate) mod admin;
 pub mod cli;
+pub(crate) mod client_metrics;
 pub mod cluster_command;
 pub mod config_command;
 pub(crate) mod handlers;

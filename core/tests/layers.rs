@@ -10,7 +10,7 @@ const LAYERS: &[&[&str]] = &[
     &["cluster_command"],
     &["node", "store_command", "mirror_command", "config_command"],
     &["handlers", "admin"],
-    &["security", "mirror"],
+    &["security", "mirror", "client_metrics"],
     &["runtime"],
     // Re-exported crates, which cannot import this one.
     &["console", "security_command", "shard", "metadata", "config", "coordinator", "metrics"],

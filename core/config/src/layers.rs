@@ -36,6 +36,8 @@ pub enum Source {
     Static = 4,
     /// Not set; the default applies.
     Default = 5,
+    /// Set for the client metrics subscription.
+    ClientMetrics = 7,
     /// Set for the group.
     Group = 8,
 }

@@ -1,6 +1,6 @@
 //! The configs of Kafka 4.4.0, plus chronik's `write.caching`, parsed once from the tables in this directory.
 //!
-//! The broker, topic and group tables contain the data from Kafka's documentation (name, type, default, valid
+//! The tables contain the data from Kafka's documentation (name, type, default, valid
 //! values, importance, and update mode or server default) and two chronik columns: the level of support, and
 //! a one-sentence description or alternative. Update modes are Kafka's, except that security configs can
 //! never be changed dynamically.
@@ -13,6 +13,7 @@ use super::suggest::nearest;
 static BROKER_TABLE: &str = include_str!("broker_configs.tsv");
 static TOPIC_TABLE: &str = include_str!("topic_configs.tsv");
 static GROUP_TABLE: &str = include_str!("group_configs.tsv");
+static CLIENT_METRICS_TABLE: &str = include_str!("client_metrics_configs.tsv");
 
 /// Returns whether a config was added in Kafka 4.4, so that older nodes do not know it.
 #[must_use]
@@ -46,6 +47,21 @@ pub fn topic_configs() -> &'static [ConfigDefinition] {
 pub fn group_configs() -> &'static [ConfigDefinition] {
     static DEFINITIONS: OnceLock<Vec<ConfigDefinition>> = OnceLock::new();
     DEFINITIONS.get_or_init(|| sorted(GROUP_TABLE.lines().skip(1).map(topic_row)))
+}
+
+/// All configs of a client metrics subscription, sorted by name.
+#[must_use]
+pub fn client_metrics_configs() -> &'static [ConfigDefinition] {
+    static DEFINITIONS: OnceLock<Vec<ConfigDefinition>> = OnceLock::new();
+    DEFINITIONS.get_or_init(|| sorted(CLIENT_METRICS_TABLE.lines().skip(1).map(topic_row)))
+}
+
+/// The config of a client metrics subscription of this name.
+///
+/// # Errors
+/// [`ConfigError::Unknown`], with the nearest name that exists.
+pub fn client_metrics_config(name: &str) -> Result<&'static ConfigDefinition, ConfigError> {
+    find(client_metrics_configs(), "client metrics", name)
 }
 
 /// The group config of this name.

@@ -30,7 +30,7 @@ use super::security::UserKey;
 use super::store::StoreChange;
 
 /// The newest version of a record that this build reads.
-pub const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = 8;
 
 /// A record of the metadata log that cannot be applied.
 #[derive(Debug, Error)]
@@ -92,6 +92,8 @@ pub enum ConfigScope {
     Cluster,
     /// One consumer, share or streams group, which need not exist. Since version 4.
     Group(String),
+    /// One client metrics subscription, which exists while it has configs. Since version 8.
+    ClientMetrics(String),
 }
 
 /// Identifies a forwarded admin request by its sender and sequence number, so that a retry is recognised
@@ -362,6 +364,13 @@ pub const KAFKA_4_4: &str = "kafka.4.4";
 /// The level of [`KAFKA_4_4`] once one of them has been used.
 pub const KAFKA_4_4_USED: i16 = 2;
 
+/// Cluster feature: all nodes support client metrics subscriptions. Level 1 allows them and is revoked if an older
+/// node joins.
+pub const CLIENT_METRICS: &str = "client.metrics";
+
+/// The level of [`CLIENT_METRICS`] once a subscription has been created.
+pub const CLIENT_METRICS_USED: i16 = 2;
+
 /// Kafka's transaction feature. At level 2 and above, partition leaders add partitions to a transaction on
 /// the client's behalf, and the client gets a new epoch for each transaction (KIP-890).
 pub const TRANSACTION_VERSION: &str = "transaction.version";
@@ -387,6 +396,7 @@ impl Command {
             Self::ChangeMirrors { .. } => 6,
             // An older node would ignore a DENY for a range of addresses.
             Self::SetFeature { name, level: KAFKA_4_4_USED.. } if name == KAFKA_4_4 => 7,
+            Self::ChangeConfigs { scope: ConfigScope::ClientMetrics(_), .. } => 8,
             _ => 1,
         }
     }

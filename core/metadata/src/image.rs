@@ -12,6 +12,8 @@
 //! - Version 5 adds group configs.
 //! - Version 6 adds restored topics and the tombstones of tiered storage.
 //! - Version 7 adds mirror topics and their sources.
+//! - Version 8 marks a cluster that has used a feature of Kafka 4.4.
+//! - Version 9 adds client metrics subscriptions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +28,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use uuid::Uuid;
 
-use super::command::{KAFKA_4_4, KAFKA_4_4_USED, MIRRORS, Replica, RequestId, uuid_text};
+use super::command::{
+    CLIENT_METRICS, CLIENT_METRICS_USED, KAFKA_4_4, KAFKA_4_4_USED, MIRRORS, Replica, RequestId, uuid_text,
+};
 use super::mirror::MirrorChange;
 use super::names::collision_key;
 use super::security::{SecurityState, UserKey};
@@ -35,7 +39,7 @@ use super::store::{StoreImage, StoreState};
 
 const MAGIC: &[u8; 8] = b"CHRNKMDI";
 /// The newest version that this build reads.
-pub const IMAGE_VERSION: u32 = 8;
+pub const IMAGE_VERSION: u32 = 9;
 
 /// An image that cannot be read.
 #[derive(Debug, Error)]
@@ -69,6 +73,8 @@ struct Image {
     broker_configs: Vec<(NodeId, ConfigMap)>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     group_configs: BTreeMap<String, ConfigMap>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    subscriptions: BTreeMap<String, ConfigMap>,
     features: BTreeMap<String, i16>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     security: Option<ImageSecurity>,
@@ -139,6 +145,11 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
         cluster_configs: (*state.cluster_configs).clone(),
         broker_configs: state.broker_configs.iter().map(|(node, map)| (*node, (**map).clone())).collect(),
         group_configs: state.group_configs.iter().map(|(id, map)| (id.clone(), (**map).clone())).collect(),
+        subscriptions: state
+            .subscriptions
+            .iter()
+            .map(|(name, map)| (name.clone(), (**map).clone()))
+            .collect(),
         features: (*state.features).clone(),
         security: (!state.security.is_unused()).then(|| image_security(&state.security)),
         store: state.store.to_image(),
@@ -151,6 +162,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     let mut partitions = image.topics.iter().flat_map(|topic| &topic.partitions);
     let version: u32 = match image.draining.is_empty() && image.departed.is_empty() {
+        _ if state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED => 9,
         _ if state.feature_level(KAFKA_4_4) >= KAFKA_4_4_USED => 8,
         _ if state.feature_level(MIRRORS) > 0 => 7,
         _ if image.store.is_some() => 6,
@@ -189,6 +201,9 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         ),
         group_configs: Arc::new(
             image.group_configs.into_iter().map(|(id, map)| (id, Arc::new(map))).collect(),
+        ),
+        subscriptions: Arc::new(
+            image.subscriptions.into_iter().map(|(name, map)| (name, Arc::new(map))).collect(),
         ),
         features: Arc::new(image.features),
         security: Arc::new(image.security.map(read_security).unwrap_or_default()),

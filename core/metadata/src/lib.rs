@@ -7,7 +7,7 @@
 //! - `controller`: converts admin requests to commands.
 //! - `placement`: replica assignment.
 //! - `snapshot`: the view of the metadata that every shard reads.
-//! - `producer_ids`, `security`, `store` and `mirror`.
+//! - `producer_ids`, `security`, `store`, `mirror` and `client_metrics`.
 //! - `recency`: limits how long a node may use ACLs that could be stale.
 //! - `first_users`: the initial users of a new cluster.
 //!
@@ -21,6 +21,7 @@
 
 pub mod bootstrap;
 pub(crate) mod chunk_map;
+pub mod client_metrics;
 pub mod command;
 pub mod controller;
 pub mod first_users;

@@ -68,7 +68,7 @@ impl Shard {
                         self.configure(&topic);
                     }
                 }
-                Change::ConfigsChanged(ConfigScope::Group(_)) => {}
+                Change::ConfigsChanged(ConfigScope::Group(_) | ConfigScope::ClientMetrics(_)) => {}
                 Change::ConfigsChanged(_) | Change::FeatureChanged(_) => self.configure_all(),
                 _ => {}
             }

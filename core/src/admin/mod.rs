@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! GET /metrics                     Prometheus text (prometheus.rs)
+//! GET /metrics/clients             the metrics that clients push (client_metrics.rs)
 //! GET /health, /health/live|ready  200 or 503, with the reasons in JSON (health.rs)
 //! GET /v1/status                   summary of the node (status.rs)
 //! GET /v1/cluster                  nodes, metadata quorum, peer connections (cluster.rs)
@@ -25,6 +26,7 @@
 
 pub mod certificates;
 mod channel;
+mod client_metrics;
 mod cluster;
 mod collector;
 mod credentials;
@@ -60,6 +62,7 @@ use rustls::ServerConfig;
 use self::http::{Server, Site, Visitor};
 pub use self::protection::Protection;
 use self::request::{Get, Response};
+use crate::client_metrics::ClientMetrics;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::mirror::Mirrors;
@@ -95,6 +98,8 @@ pub struct NodeView {
     pub store_url: Option<String>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The metrics that clients push to the node.
+    pub client_metrics: Arc<ClientMetrics>,
 }
 
 /// State shared by the endpoint's threads.
@@ -210,7 +215,7 @@ fn answer(state: &State, get: &Get, visitor: &Visitor) -> Response {
         "/health/ready" => return health::ready(state),
         "/" if !state.protection.is_on() => return Response::json(200, &status::index()),
         "/" | "/metrics" | "/v1/status" | "/v1/cluster" | "/v1/partitions" | "/v1/groups"
-        | "/v1/transactions" => {}
+        | "/v1/transactions" | "/metrics/clients" => {}
         _ => return Response::error(404, "no such path; GET / lists the available paths"),
     }
     let Some(view) = state.view.get() else {
@@ -223,6 +228,7 @@ fn answer(state: &State, get: &Get, visitor: &Visitor) -> Response {
     match get.path() {
         "/" => Response::json(200, &status::index()),
         "/metrics" => prometheus::metrics(state, view),
+        "/metrics/clients" => client_metrics::pushed(view),
         "/v1/status" => status::status(state, view),
         "/v1/cluster" => cluster::cluster(view),
         "/v1/partitions" => status::partitions(view, get),

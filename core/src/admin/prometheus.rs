@@ -71,6 +71,7 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     super::shares::metrics(&mut families, &answers);
     super::tiering::metrics(&mut families, &super::tiering::figures(&answers));
     super::mirrors::metrics(&mut families, &view.mirrors.status(&view.snapshot.load()));
+    super::client_metrics::metrics(&mut families, view);
     requests(&mut families, view);
     traffic(&mut families, view);
     cluster(&mut families, view, &answers);

@@ -77,6 +77,7 @@ impl World {
             acceptor: Arc::default(),
             store_url: None,
             mirrors: Arc::default(),
+            client_metrics: Arc::default(),
         };
         state.view.set(view).unwrap();
         state.open.store(true, Ordering::Release);
@@ -418,6 +419,7 @@ fn empty_view() -> NodeView {
         acceptor: Arc::default(),
         store_url: None,
         mirrors: Arc::default(),
+        client_metrics: Arc::default(),
     }
 }
 

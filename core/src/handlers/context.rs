@@ -16,6 +16,8 @@ use super::affinity::{self, Affinity};
 use super::authorization::topic_rights::TopicPermissionCache;
 use super::data::fetch_session::{MovedSession, PartitionKey, SessionCache, TopicKey};
 use super::groups::modern::sessions::{ShareSessions, UsedSessions};
+use super::telemetry::Telemetry;
+use crate::client_metrics::instance::Instance;
 use crate::metadata::names::is_internal;
 use crate::metadata::snapshot::{Snapshot, TopicView};
 use crate::metrics::ShardMetrics;
@@ -63,6 +65,8 @@ pub struct HandlerContext {
     pub store: Option<chronik_wal_remote::StoreSettings>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The node's client metrics.
+    pub telemetry: Telemetry,
 }
 
 /// Maximum load, in thousandths of a core, at which a shard still accepts connections from other shards.
@@ -122,6 +126,8 @@ pub struct Connection {
     pub(super) session: Option<MovedSession>,
     /// The client's share sessions.
     pub share_sessions: UsedSessions,
+    /// The client's telemetry state, from its first telemetry request on.
+    pub(super) telemetry: Option<Box<Instance>>,
     /// The client's quotas.
     pub quotas: ClientQuotas,
     /// Time to mute the connection. Set while a request is dispatched and consumed immediately afterwards.
@@ -149,6 +155,7 @@ impl Connection {
             session_id: 0,
             session: None,
             share_sessions: UsedSessions::default(),
+            telemetry: None,
             quotas: ClientQuotas::default(),
             mute_ms: 0,
             affinity: Affinity::default(),

@@ -26,7 +26,7 @@ use super::groups::modern;
 use super::meter::Meter;
 use super::transactions::{producer_id, transaction_admin};
 use super::users::{acls, client_quotas, login, tokens};
-use super::{groups, software, transactions, users};
+use super::{groups, software, telemetry, transactions, users};
 use crate::coordinator::modern::Kind;
 use crate::metadata::command::{TRANSACTION_VERSION, TRANSACTION_VERSION_MAX};
 use crate::metadata::snapshot::{FinalizedFeatures, Snapshot};
@@ -192,6 +192,21 @@ fn start(
             };
             now(&header, Response::ApiVersions(response))
         }
+        Request::GetTelemetrySubscriptions(request) => {
+            let mut response =
+                telemetry::subscribe(&context.router.snapshot(), connection, &header, &request);
+            meter.tell(&mut response);
+            now(&header, response)
+        }
+        Request::PushTelemetry(request) => {
+            let (stored, meter) =
+                (telemetry::push(context.clone(), connection, &header, &request), meter.clone());
+            Box::pin(async move {
+                let mut response = stored.await;
+                meter.tell(&mut response);
+                frame(encode_response(&header, response))
+            })
+        }
         request => slow(context, connection, header, request, meter.clone()),
     }
 }
@@ -206,6 +221,7 @@ fn api_versions(snapshot: &Snapshot) -> ApiVersionsResponse {
     let supported =
         all.clone().map(|(name, max_version, _)| SupportedFeature { name, min_version: 0, max_version });
     let mut response = ApiVersionsResponse::supported(supported.collect());
+    telemetry::hide_unless_subscribed(snapshot, &mut response);
     if epoch > 0 {
         response.finalized_epoch = Some(i64::from(epoch));
     }

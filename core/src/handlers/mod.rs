@@ -1,8 +1,8 @@
 //! Kafka request handlers. They run on the shard that owns the connection.
 //!
 //! [`service`] receives a connection's frames and [`dispatch`] decodes them. [`authorization`] checks the
-//! request, and the handler of its API builds the response: [`data`], [`groups`], [`transactions`], [`cluster`]
-//! or [`users`]. [`context`] holds the state that handlers work with.
+//! request, and the handler of its API builds the response: [`data`], [`groups`], [`transactions`], [`cluster`],
+//! [`users`] or [`telemetry`]. [`context`] holds the state that handlers work with.
 //!
 //! Responses that need only the metadata snapshot (Metadata, FindCoordinator, DescribeConfigs and similar)
 //! are built by pure functions `(snapshot, request, context) -> response`, so that they do not depend on
@@ -24,6 +24,7 @@ pub mod groups;
 pub mod meter;
 pub mod service;
 pub mod software;
+pub mod telemetry;
 pub mod transactions;
 pub mod users;
 

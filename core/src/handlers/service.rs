@@ -96,6 +96,9 @@ impl Service for BrokerService {
         for session in self.0.share_sessions.leave(connection.id, connection.share_sessions) {
             delivery::release(&self.0, &session);
         }
+        if let Some(instance) = &connection.telemetry {
+            instance.leave(clock::monotonic_ms());
+        }
         if let CloseReason::Stalled = reason {
             self.0.metrics.limits.hit(Limit::RequestMemory, 1, clock::monotonic_ms());
         }

@@ -123,6 +123,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     }
     let (ways, moved) = ways(shard_count)?;
     let (share_sessions, mirrors) = (Arc::default(), Arc::<Mirrors>::default());
+    let client_metrics = Arc::default();
     let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
     let tasks = shards.into_iter().zip(inboxes).zip(moved).map(
         |((start, (mail_inbox, socket_inbox, network)), moved)| ShardTask {
@@ -141,6 +142,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             store: store.clone(),
             store_settings: config.store.as_ref().map(|store| store.settings.clone()),
             mirrors: mirrors.clone(),
+            client_metrics: Arc::clone(&client_metrics),
             uses_dsync,
             network,
             notices: notice_sender.clone(),
@@ -185,6 +187,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         acceptor: stats.clone(),
         store_url: store.as_ref().map(|store| store.url().to_owned()),
         mirrors: mirrors.clone(),
+        client_metrics,
     });
     let budget = FetchBudget::new(memory.mirror_bytes());
     let local = Arc::new(Local { shards: mail.clone(), snapshot: published.clone(), budget });

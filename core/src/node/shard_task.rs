@@ -23,11 +23,13 @@ use chronik_wal_remote::{Store, StoreSettings};
 use super::data::ShardStart;
 use super::memory::MemoryBudget;
 use super::outdated::{self, Outdated};
+use crate::client_metrics::ClientMetrics;
 use crate::config::broker::BrokerConfig;
 use crate::handlers::context::{Connection, HandlerContext};
 use crate::handlers::data::fetch_session::SessionCache;
 use crate::handlers::groups::modern::sessions::ShareSessions;
 use crate::handlers::service::BrokerService;
+use crate::handlers::telemetry::Telemetry;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::mirror::Mirrors;
@@ -85,6 +87,8 @@ pub struct ShardTask {
     pub store_settings: Option<StoreSettings>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The metrics that clients push to the node.
+    pub client_metrics: Arc<ClientMetrics>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync.
     pub uses_dsync: bool,
     /// The peer network and the receiver for inbound peer sockets; `None` on a standalone node.
@@ -124,6 +128,7 @@ impl ShardTask {
             store,
             store_settings,
             mirrors,
+            client_metrics,
             uses_dsync,
             network,
             notices,
@@ -163,6 +168,7 @@ impl ShardTask {
             password_thread,
             store: store_settings,
             mirrors,
+            telemetry: Telemetry::new(client_metrics),
             data_dir: seed.data_dir.clone(),
         });
         let bounds = connection_config(config, seed.shard_count, &memory);

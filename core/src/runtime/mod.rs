@@ -2,8 +2,10 @@
 //!
 //! `pump.rs` runs the shard's steps, `wal_task.rs` performs its WAL writes, `router.rs` routes requests
 //! between connections and shards, and `links/` holds the peer connections to other nodes. All of this runs
-//! on the shard's own thread and makes no decisions.
+//! on the shard's own thread and makes no decisions. `job_thread.rs` runs slow work of the handlers on another
+//! thread.
 
+pub mod job_thread;
 pub mod links;
 mod pace;
 pub mod pump;

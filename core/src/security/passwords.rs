@@ -4,21 +4,15 @@
 //! Each shard has one [`PasswordThread`]. Invariant: the number of queued checks is bounded. Beyond the
 //! bound, authentication fails and the client retries.
 
-use std::any::Any;
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use chronik_net::rt::event::{OneShotSender, oneshot};
-use chronik_net::rt::executor::spawn;
-use chronik_net::rt::helper::HelperPool;
-use chronik_net::rt::mailbox::{Receiver, mailbox};
 use chronik_security::sasl::{Login, PasswordCheck, Refusal};
 
 use super::NodeSecurity;
+use crate::runtime::job_thread::JobThread;
 
 /// Maximum number of queued checks. A check takes about 3 ms, so the last client in a full queue still gets
 /// its response before the authentication timeout.
@@ -27,18 +21,10 @@ const WAITING_MAX: usize = 1_024;
 /// clients.
 const WAITING_OF_ADDRESS_MAX: usize = 64;
 
-/// A job's id and its result.
-type Checked = (u64, Box<dyn Any + Send>);
-
-/// The address of a job's client, and the sender for its result.
-type Waiter = (IpAddr, OneShotSender<Box<dyn Any + Send>>);
-
 /// The thread that checks the passwords of a shard's clients.
 pub struct PasswordThread {
     security: Arc<NodeSecurity>,
-    pool: HelperPool<Checked>,
-    waiting: RefCell<BTreeMap<u64, Waiter>>,
-    last: Cell<u64>,
+    thread: Rc<JobThread>,
 }
 
 impl PasswordThread {
@@ -47,12 +33,8 @@ impl PasswordThread {
     /// # Errors
     /// If a file descriptor or thread cannot be created.
     pub fn start(security: Arc<NodeSecurity>, shard: u16) -> io::Result<Rc<Self>> {
-        let (sender, inbox) = mailbox::<Checked>(WAITING_MAX)?;
-        let inbox = inbox.bind()?;
-        let pool = HelperPool::start(&format!("logins-{shard}"), 1, WAITING_MAX, &sender)?;
-        let thread = Rc::new(Self { security, pool, waiting: RefCell::default(), last: Cell::new(0) });
-        spawn(thread.clone().hand_out(inbox));
-        Ok(thread)
+        let thread = JobThread::start(&format!("logins-{shard}"), WAITING_MAX, WAITING_OF_ADDRESS_MAX)?;
+        Ok(Rc::new(Self { security, thread }))
     }
 
     /// Checks a password. Returns `None` if too many checks are queued.
@@ -70,29 +52,6 @@ impl PasswordThread {
         from: IpAddr,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        if self.waiting.borrow().values().filter(|(address, _)| *address == from).count()
-            >= WAITING_OF_ADDRESS_MAX
-        {
-            return None;
-        }
-        let number = self.last.get() + 1;
-        self.last.set(number);
-        let job = Box::new(move || -> Checked { (number, Box::new(job())) });
-        if self.pool.try_submit(job).is_err() {
-            return None;
-        }
-        let (sender, receiver) = oneshot();
-        self.waiting.borrow_mut().insert(number, (from, sender));
-        receiver.await?.downcast().ok().map(|outcome| *outcome)
-    }
-
-    async fn hand_out(self: Rc<Self>, mut inbox: Receiver<Checked>) {
-        loop {
-            let (number, checked) = inbox.recv().await;
-            let sender = self.waiting.borrow_mut().remove(&number);
-            if let Some((_, sender)) = sender {
-                sender.send(checked);
-            }
-        }
+        self.thread.run(from, job).await
     }
 }

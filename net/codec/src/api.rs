@@ -142,6 +142,8 @@ apis! {
     ListTransactions = 66: advertised 0, served 0 to 2, flexible 0;
     ConsumerGroupHeartbeat = 68: advertised 0, served 0 to 1, flexible 0;
     ConsumerGroupDescribe = 69: advertised 0, served 0 to 1, flexible 0;
+    GetTelemetrySubscriptions = 71: advertised 0, served 0 to 0, flexible 0;
+    PushTelemetry = 72: advertised 0, served 0 to 0, flexible 0;
     ListConfigResources = 74: advertised 0, served 0 to 1, flexible 0;
     DescribeTopicPartitions = 75: advertised 0, served 0 to 0, flexible 0;
     ShareGroupHeartbeat = 76: advertised 1, served 1 to 1, flexible 0;

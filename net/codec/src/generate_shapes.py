@@ -17,7 +17,8 @@ DescribeProducers UnregisterBroker AddRaftVoter RemoveRaftVoter AlterReplicaLogD
 AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit UpdateFeatures DescribeTransactions ListTransactions
 SaslHandshake DescribeAcls CreateAcls DeleteAcls SaslAuthenticate DescribeClientQuotas AlterClientQuotas
 DescribeUserScramCredentials AlterUserScramCredentials
-CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken""".split()
+CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken
+GetTelemetrySubscriptions PushTelemetry""".split()
 RESPONSES = """ApiVersions Metadata ListOffsets ListGroups OffsetFetch DescribeConfigs DescribeAcls DescribeClientQuotas
 DescribeUserScramCredentials SaslHandshake SaslAuthenticate""".split()
 FIXED = {"bool": 1, "int8": 1, "int16": 2, "uint16": 2, "int32": 4, "uint32": 4, "int64": 8, "float64": 8, "uuid": 16}

@@ -6,7 +6,7 @@
 pub const VERSION_MIN: u16 = 1;
 /// Newest inter-node protocol version that this build supports. Version 2 added longer frames, sent in pieces
 /// ([`PIECES_FROM`]).
-pub const VERSION_MAX: u16 = KAFKA_4_4_FROM;
+pub const VERSION_MAX: u16 = CLIENT_METRICS_FROM;
 /// First protocol version that supports sending frames in pieces.
 pub const PIECES_FROM: u16 = 2;
 /// First version whose nodes can read the logs of compacted topics.
@@ -27,6 +27,8 @@ pub const TIERING_FROM: u16 = 9;
 pub const MIRRORS_FROM: u16 = 10;
 /// First version whose nodes support dead-letter topics, address ranges in ACLs, and the configs of Kafka 4.4.
 pub const KAFKA_4_4_FROM: u16 = 11;
+/// First version whose nodes support client metrics subscriptions.
+pub const CLIENT_METRICS_FROM: u16 = 12;
 
 /// Maximum size of a frame's table and parts. A topic may permit record batches as large as a client request
 /// (core/docs/safety.md, rule 24), so the limit allows for one such batch plus 2 MiB of metadata. Raft

@@ -238,6 +238,8 @@ requests! {
     RenewDelegationToken(RenewDelegationTokenRequest),
     ExpireDelegationToken(ExpireDelegationTokenRequest),
     DescribeDelegationToken(DescribeDelegationTokenRequest),
+    GetTelemetrySubscriptions(GetTelemetrySubscriptionsRequest),
+    PushTelemetry(PushTelemetryRequest),
 }
 
 /// Decodes one request from its frame, without the 4-byte length prefix. Strings, byte fields and records

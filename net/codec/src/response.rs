@@ -158,6 +158,8 @@ responses! {
     RenewDelegationToken(RenewDelegationTokenResponse),
     ExpireDelegationToken(ExpireDelegationTokenResponse),
     DescribeDelegationToken(DescribeDelegationTokenResponse),
+    GetTelemetrySubscriptions(GetTelemetrySubscriptionsResponse),
+    PushTelemetry(PushTelemetryResponse),
     }
     others {
     WriteTxnMarkers(WriteTxnMarkersResponse),

@@ -129,6 +129,8 @@ pub(super) fn request_shape(api: ApiKey) -> Option<&'static [Field]> {
         ApiKey::RenewDelegationToken => shapes::RENEW_DELEGATION_TOKEN,
         ApiKey::ExpireDelegationToken => shapes::EXPIRE_DELEGATION_TOKEN,
         ApiKey::DescribeDelegationToken => shapes::DESCRIBE_DELEGATION_TOKEN,
+        ApiKey::GetTelemetrySubscriptions => shapes::GET_TELEMETRY_SUBSCRIPTIONS,
+        ApiKey::PushTelemetry => shapes::PUSH_TELEMETRY,
     };
     Some(shape)
 }

@@ -826,6 +826,19 @@ pub(super) static DESCRIBE_DELEGATION_TOKEN: &[Field] = &[Field::new(
 )
 .nullable(0, LATEST)];
 
+/// GetTelemetrySubscriptions, key 71.
+pub(super) static GET_TELEMETRY_SUBSCRIPTIONS: &[Field] =
+    &[Field::new("ClientInstanceId", 0, LATEST, Fixed(16))];
+
+/// PushTelemetry, key 72.
+pub(super) static PUSH_TELEMETRY: &[Field] = &[
+    Field::new("ClientInstanceId", 0, LATEST, Fixed(16)),
+    Field::new("SubscriptionId", 0, LATEST, Fixed(4)),
+    Field::new("Terminating", 0, LATEST, Fixed(1)),
+    Field::new("CompressionType", 0, LATEST, Fixed(1)),
+    Field::new("Metrics", 0, LATEST, Bytes),
+];
+
 /// ApiVersionsResponse, key 18.
 pub(super) static API_VERSIONS_RESPONSE: &[Field] = &[
     Field::new("ErrorCode", 0, LATEST, Fixed(2)),

@@ -1,4 +1,5 @@
-//! AlterConfigs and IncrementalAlterConfigs for topics, groups, one broker or all brokers.
+//! AlterConfigs and IncrementalAlterConfigs for topics, groups, client metrics subscriptions, one broker or all
+//! brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,7 @@ use chronik_core_config::broker::check_dynamic;
 use chronik_core_config::definition::{ConfigDefinition, ConfigError, Kind, split_list};
 use chronik_core_config::group;
 use chronik_core_config::layers::{BrokerLayers, ConfigMap, topic_value};
-use chronik_core_config::tables::{broker_config, group_config, topic_config};
+use chronik_core_config::tables::{broker_config, client_metrics_config, group_config, topic_config};
 use chronik_core_config::tiering;
 use chronik_core_config::topic::{check_together, check_topic_config};
 use chronik_wal_format::types::NodeId;
@@ -20,7 +21,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, unsupported_config_error};
-use crate::command::{Command, ConfigScope, GROUPS};
+use crate::client_metrics;
+use crate::command::{CLIENT_METRICS, Command, ConfigScope, GROUPS};
 use crate::groups::CONFIGURED_GROUPS_MAX;
 use crate::names::is_internal;
 use crate::state::MetadataState;
@@ -29,8 +31,13 @@ use crate::state::MetadataState;
 pub const RESOURCE_TOPIC: i8 = 2;
 /// Resource type of a broker; the empty name means all brokers.
 pub const RESOURCE_BROKER: i8 = 4;
+/// Resource type of a client metrics subscription.
+pub const RESOURCE_CLIENT_METRICS: i8 = 16;
 /// Resource type of a group.
 pub const RESOURCE_GROUP: i8 = 32;
+
+/// The configs of a group or subscription that has none.
+static NO_CONFIGS: ConfigMap = ConfigMap::new();
 
 /// An operation on one config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,9 +140,12 @@ impl Controller {
         let (mut commands, mut errors) = (Vec::new(), Vec::new());
         let configured = &self.speculative.group_configs;
         let mut group_count = configured.len();
+        let mut subscription_count = self.speculative.subscriptions.len();
         for resource in &resources {
             let is_new_group = resource.kind == RESOURCE_GROUP && !configured.contains_key(resource.name);
             group_count += usize::from(is_new_group);
+            let is_new_subscription = resource.kind == RESOURCE_CLIENT_METRICS
+                && !self.speculative.subscriptions.contains_key(resource.name);
             let planned = match counts[&(resource.kind, resource.name)] {
                 1 if is_new_group && group_count > CONFIGURED_GROUPS_MAX => Err(RowError::new(
                     ResponseError::PolicyViolation,
@@ -144,6 +154,13 @@ impl Controller {
                 1 => plan_resource(resource, &self.speculative, &context.snapshot.layers, &mut bytes_left),
                 _ => Err(invalid_request("Each resource must appear at most once.")),
             };
+            let planned = planned.and_then(|command| {
+                if is_new_subscription && command.is_some() {
+                    client_metrics::check_new(resource.name, subscription_count)?;
+                    subscription_count += 1;
+                }
+                Ok(command)
+            });
             match planned {
                 Ok(command) => {
                     commands.extend(command);
@@ -275,20 +292,26 @@ fn find_resource<'a>(
             Ok((ConfigScope::Broker(node), state.set_for_broker(node)))
         }
         (RESOURCE_GROUP, name) => Ok((ConfigScope::Group(name.to_owned()), find_group(name, state)?)),
+        (RESOURCE_CLIENT_METRICS, _) if state.feature_level(CLIENT_METRICS) == 0 => Err(invalid_request(
+            "Client metrics subscriptions can be created once every node of the cluster has been upgraded and is up.",
+        )),
+        (RESOURCE_CLIENT_METRICS, name) => {
+            let configs = state.subscriptions.get(name).map_or(&NO_CONFIGS, |configs| configs);
+            Ok((ConfigScope::ClientMetrics(name.to_owned()), configs))
+        }
         (kind, _) => Err(invalid_request(format!("Resource type {kind} is not supported by this broker."))),
     }
 }
 
 /// Returns the configs that are set for a group.
 fn find_group<'a>(name: &str, state: &'a MetadataState) -> Result<&'a ConfigMap, RowError> {
-    static NONE: ConfigMap = ConfigMap::new();
     match state.group_configs.get(name) {
         Some(configs) => Ok(configs),
         None if name.is_empty() => Err(invalid_request("Default group resources are not allowed.")),
         None if state.feature_level(GROUPS) == 0 => Err(invalid_request(
             "Group configs can be set once every node of the cluster has been upgraded and is up.",
         )),
-        None => Ok(&NONE),
+        None => Ok(&NO_CONFIGS),
     }
 }
 
@@ -303,6 +326,7 @@ fn altered_value(
     let definition = match scope {
         ConfigScope::Topic(_) => topic_config(alteration.name),
         ConfigScope::Group(_) => group_config(alteration.name),
+        ConfigScope::ClientMetrics(_) => client_metrics_config(alteration.name),
         ConfigScope::Broker(_) | ConfigScope::Cluster => broker_config(alteration.name),
     };
     let for_all = *scope == ConfigScope::Cluster;
@@ -311,7 +335,10 @@ fn altered_value(
         // 4.3.1).
         return Ok(None);
     }
-    let definition = definition.map_err(|error| config_error(&error))?;
+    let definition = definition.map_err(|error| match scope {
+        ConfigScope::ClientMetrics(_) => invalid_request(error.to_string()),
+        _ => config_error(&error),
+    })?;
     let given = alteration.value.unwrap_or_default();
     let value = match alteration.operation {
         Operation::Append | Operation::Subtract => {
@@ -324,6 +351,9 @@ fn altered_value(
         return group::check_group_config(definition.name, &value, layers)
             .map(Some)
             .map_err(|error| config_error(&error));
+    }
+    if matches!(scope, ConfigScope::ClientMetrics(_)) {
+        return client_metrics::check(definition.name, &value).map(Some);
     }
     let checked = match of_topic {
         true => check_topic_config(definition.name, &value),

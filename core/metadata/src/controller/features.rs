@@ -13,16 +13,18 @@ use chronik_core_coordinator::modern::{DEAD_LETTERS_LEVEL, Kind};
 use chronik_net_codec::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use chronik_net_codec::messages::update_features_response::{UpdatableFeatureResult, UpdateFeaturesResponse};
 use chronik_net_codec::peer_protocol::{
-    COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, SECURITY_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
+    CLIENT_METRICS_FROM, COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, SECURITY_FROM, TRANSACTIONS_FROM,
+    WRITE_CACHING_FROM,
 };
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use super::{AdminResponse, Controller, Plan, PlanContext, is_write_caching};
 use crate::command::{
-    COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4,
-    KAFKA_4_4_USED, LARGE_BATCHES, SECURITY, SECURITY_USED, TIERING, TRANSACTION_VERSION,
-    TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED, WRITE_CACHING, WRITE_CACHING_USED,
+    CLIENT_METRICS, CLIENT_METRICS_USED, COMPACTION, COMPACTION_USED, Command, ConfigScope, FEATURES_EPOCH,
+    GROUPS, GROUPS_USED, KAFKA_4_4, KAFKA_4_4_USED, LARGE_BATCHES, SECURITY, SECURITY_USED, TIERING,
+    TRANSACTION_VERSION, TRANSACTION_VERSION_MAX, TRANSACTIONS, TRANSACTIONS_USED, WRITE_CACHING,
+    WRITE_CACHING_USED,
 };
 use crate::names::{SHARE_STATE, TRANSACTION_STATE};
 use crate::store::StoreChange;
@@ -53,6 +55,9 @@ impl Controller {
             commands.push(set(KAFKA_4_4, 0));
             commands.extend(self.change_public(share, self.speculative.feature_level(share).min(1)));
         }
+        if version < CLIENT_METRICS_FROM && self.speculative.feature_level(CLIENT_METRICS) == 1 {
+            commands.push(set(CLIENT_METRICS, 0));
+        }
         if version < GROUPS_FROM && self.speculative.feature_level(GROUPS) == 1 {
             commands.extend(self.allow_groups(0));
         }
@@ -68,7 +73,13 @@ impl Controller {
     pub fn plan_features(&mut self, version: u16, compacts_all: bool) -> Plan<()> {
         let caching = i16::from(version >= WRITE_CACHING_FROM);
         let compaction = if compacts_all { COMPACTION_USED } else { 1 };
-        let levels = [(LARGE_BATCHES, 1), (COMPACTION, compaction), (SECURITY, 1), (WRITE_CACHING, caching)];
+        let levels = [
+            (LARGE_BATCHES, 1),
+            (COMPACTION, compaction),
+            (SECURITY, 1),
+            (WRITE_CACHING, caching),
+            (CLIENT_METRICS, i16::from(version >= CLIENT_METRICS_FROM)),
+        ];
         let missing =
             levels.into_iter().filter(|(name, level)| self.speculative.feature_level(name) < *level);
         let mut commands: Vec<Command> = missing.map(|(name, level)| set(name, level)).collect();
@@ -238,6 +249,9 @@ pub(super) fn feature_use_commands(controller: &Controller, commands: &[Command]
     if level(KAFKA_4_4) < KAFKA_4_4_USED && commands.iter().any(needs_kafka_4_4) {
         marks.push(set(KAFKA_4_4, KAFKA_4_4_USED));
     }
+    if level(CLIENT_METRICS) < CLIENT_METRICS_USED && commands.iter().any(needs_client_metrics) {
+        marks.push(set(CLIENT_METRICS, CLIENT_METRICS_USED));
+    }
     if level(WRITE_CACHING) < WRITE_CACHING_USED && commands.iter().any(sets_caching) {
         marks.push(set(WRITE_CACHING, WRITE_CACHING_USED));
     }
@@ -273,6 +287,11 @@ pub(super) fn needs_kafka_4_4(command: &Command) -> bool {
         Command::ChangeAcls { added, .. } => added.iter().any(|binding| binding.has_address_range()),
         other => sets(other, is_of_kafka_4_4),
     }
+}
+
+/// Whether a command needs the feature [`CLIENT_METRICS`].
+pub(super) fn needs_client_metrics(command: &Command) -> bool {
+    matches!(command, Command::ChangeConfigs { scope: ConfigScope::ClientMetrics(_), .. })
 }
 
 fn set(name: &str, level: i16) -> Command {

@@ -535,7 +535,7 @@ fn every_error_of_alter_configs() {
         (alter(4, "9", &[("log.retention.ms", SET, Some("1"))]), 102, "No broker with id 9 found."),
         (alter(4, "one", &[("log.retention.ms", SET, Some("1"))]), 42, "Node id must be an integer"),
         (alter(8, "1", &[]), 42, "Resource type 8 is not supported"),
-        (alter(16, "m", &[]), 42, "Resource type 16 is not supported"),
+        (alter(64, "m", &[]), 42, "Resource type 64 is not supported"),
         (alter(32, "g", &[]), 42, "once every node of the cluster has been upgraded"),
     ];
     for (resource, code, message) in rows {
@@ -682,6 +682,59 @@ fn update_features_changes_feature_levels() {
         older.commands.iter().all(|command| !format!("{command:?}").contains("transaction")),
         "{older:?}"
     );
+}
+
+#[test]
+fn subscriptions_wait_for_every_node_raise_the_formats_and_are_limited() {
+    use chronik_net_codec::peer_protocol::{CLIENT_METRICS_FROM, KAFKA_4_4_FROM};
+    const SET: i8 = 0;
+    const DELETE: i8 = 1;
+    const APPEND: i8 = 2;
+    let resource = |name: &str, operation, key: &str, value: &str| {
+        let config =
+            incremental::AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)));
+        incremental::AlterConfigsResource::default()
+            .with_resource_type(configs::RESOURCE_CLIENT_METRICS)
+            .with_resource_name(text(name))
+            .with_configs(vec![config.with_config_operation(operation)])
+    };
+    let code = |world: &mut World, resource| world.incremental(vec![resource])[0].0;
+    let oldest_node = |world: &mut World, version| {
+        for plan in
+            [world.controller.plan_fewer_features(version), world.controller.plan_features(version, false)]
+        {
+            world.commit(plan);
+        }
+    };
+    let image_version = |world: &World| crate::image::encode(&world.state)[8];
+    let mut world = World::new();
+    for version in [KAFKA_4_4_FROM, CLIENT_METRICS_FROM, KAFKA_4_4_FROM] {
+        oldest_node(&mut world, version);
+        assert_eq!(image_version(&world), 1);
+    }
+    assert!(world.incremental(vec![resource("s", SET, "metrics", "a")])[0].1.contains("upgraded"));
+    oldest_node(&mut world, CLIENT_METRICS_FROM);
+    assert_eq!(code(&mut world, resource("", SET, "metrics", "a")), 42);
+    assert_eq!(code(&mut world, resource("s", SET, "metric", "a")), 42);
+    assert_eq!(code(&mut world, resource("s", DELETE, "metrics", "")), 0);
+    assert!(!world.builder.current().has_client_metrics, "nothing has been created");
+
+    assert_eq!(["a", "b"].map(|prefix| code(&mut world, resource("s", APPEND, "metrics", prefix))), [0, 0]);
+    assert_eq!(world.builder.current().subscriptions.configs["s"]["metrics"], "a,b");
+    let stored = crate::image::decode(&crate::image::encode(&world.state)).unwrap();
+    let mut restarted = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new());
+    restarted.reset(&stored);
+    assert!(restarted.current().subscriptions.select(&Default::default()).includes("b"));
+    assert_eq!(code(&mut world, resource("s", DELETE, "metrics", "")), 0);
+    oldest_node(&mut world, KAFKA_4_4_FROM);
+    let snapshot = world.builder.current();
+    assert!(snapshot.subscriptions.configs.is_empty() && snapshot.has_client_metrics);
+    assert_eq!(image_version(&world), 9);
+
+    let most = crate::client_metrics::SUBSCRIPTIONS_MAX;
+    let rows = world.incremental((0..=most).map(|n| resource(&n.to_string(), SET, "metrics", "*")).collect());
+    assert_eq!((world.state.subscriptions.len(), rows[most].0), (most, 44));
+    assert_eq!(code(&mut world, resource("0", SET, "metrics", "a")), 0);
 }
 
 #[test]

@@ -21,6 +21,7 @@ use chronik_wal_format::types::{LeaderEpoch, NodeId, RaftGroupId, RaftIndex, Sha
 use uuid::Uuid;
 
 use super::chunk_map::ChunkMap;
+use super::client_metrics::Subscriptions;
 use super::command::Replica;
 use super::groups::GroupRules;
 use super::mirror::MirrorState;
@@ -190,6 +191,11 @@ pub struct Snapshot {
     /// The level of [`crate::command::KAFKA_4_4`]. From [`crate::command::KAFKA_4_4_USED`] on, nodes that do not
     /// support it are rejected.
     pub kafka_4_4_level: i16,
+    /// Whether a client metrics subscription has ever been created. If so, nodes that do not support them are
+    /// rejected.
+    pub has_client_metrics: bool,
+    /// The client metrics subscriptions.
+    pub subscriptions: Arc<Subscriptions>,
     /// The sources and the mirror topics.
     pub mirrors: MirrorState,
     /// Users, ACLs, tokens and quotas.

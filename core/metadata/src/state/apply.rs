@@ -104,6 +104,9 @@ impl MetadataState {
             ConfigScope::Broker(node) => Arc::make_mut(&mut self.broker_configs).entry(*node).or_default(),
             ConfigScope::Cluster => &mut self.cluster_configs,
             ConfigScope::Group(id) => Arc::make_mut(&mut self.group_configs).entry(id.clone()).or_default(),
+            ConfigScope::ClientMetrics(name) => {
+                Arc::make_mut(&mut self.subscriptions).entry(name.clone()).or_default()
+            }
         };
         let configs = Arc::make_mut(configs);
         for (name, value) in changes {
@@ -112,10 +115,12 @@ impl MetadataState {
                 None => configs.remove(name),
             };
         }
-        if let ConfigScope::Group(id) = scope
-            && configs.is_empty()
-        {
-            Arc::make_mut(&mut self.group_configs).remove(id);
+        match (scope, configs.is_empty()) {
+            (ConfigScope::Group(id), true) => _ = Arc::make_mut(&mut self.group_configs).remove(id),
+            (ConfigScope::ClientMetrics(name), true) => {
+                _ = Arc::make_mut(&mut self.subscriptions).remove(name)
+            }
+            _ => {}
         }
         Ok(Change::ConfigsChanged(scope.clone()))
     }

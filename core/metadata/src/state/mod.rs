@@ -17,6 +17,7 @@ use thiserror::Error;
 use uuid::Uuid;
 
 use super::chunk_map::ChunkMap;
+use super::client_metrics::SubscriptionConfigs;
 use super::command::{
     COMPACTION, COMPACTION_USED, Command, ConfigScope, LARGE_BATCHES, Replica, RequestId, SECURITY,
     SECURITY_USED, TRANSACTIONS, TRANSACTIONS_USED, uuid_text,
@@ -192,6 +193,7 @@ pub struct MetadataState {
     pub(super) cluster_configs: Arc<ConfigMap>,
     pub(super) broker_configs: Arc<BTreeMap<NodeId, Arc<ConfigMap>>>,
     pub(super) group_configs: Arc<GroupConfigs>,
+    pub(super) subscriptions: Arc<SubscriptionConfigs>,
     pub(super) features: Arc<BTreeMap<String, i16>>,
     pub(super) security: Arc<SecurityState>,
     pub(super) store: StoreState,

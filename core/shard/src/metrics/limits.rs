@@ -89,6 +89,9 @@ limits! {
     MutationQuotas "mutation_quotas"
         "too many clients are tracked for the controller_mutation_rate quota; the usage of the client that \
          had used the least was reset",
+    ClientMetrics "client_metrics"
+        "dropped series that clients pushed, because a client or this node has too many; request fewer \
+         metrics or match fewer clients in the client metrics subscriptions",
     AuditLines "audit_lines"
         "suppressed audit log lines for a principal with many denied requests",
 }

@@ -174,7 +174,7 @@ fn may_describe(principal: &str) -> Binding {
 #[test]
 fn plain_endpoint_without_acls_is_open_to_everyone() {
     let site = Site::new(Protection::default());
-    for path in ["/", "/metrics", "/v1/status", "/v1/groups", "/health"] {
+    for path in ["/", "/metrics", "/metrics/clients", "/v1/status", "/v1/groups", "/health"] {
         assert_eq!(site.plain(get(path, "").as_bytes()).0, 200, "{path}");
         assert_eq!(
             site.plain(get(path, &basic("alice", "wrong")).as_bytes()).0,

@@ -13,8 +13,10 @@ use chronik_security::acl::Operation;
 use kafka_protocol::ResponseError;
 
 use super::{AuthorizationResult, Judge, message, take_denied};
-use crate::handlers::cluster::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
-use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
+use crate::handlers::cluster::configs::RESOURCE_BROKER_LOGGER;
+use crate::metadata::controller::configs::{
+    RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP, RESOURCE_TOPIC,
+};
 
 impl Judge<'_> {
     /// Returns whether the client may perform `operation` on the configs of a resource.

@@ -72,6 +72,10 @@ pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Reques
         Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {
             AuthorizationResult::Allowed(request)
         }
+        // As in Kafka, every authenticated client may push its metrics.
+        Request::GetTelemetrySubscriptions(_) | Request::PushTelemetry(_) => {
+            AuthorizationResult::Allowed(request)
+        }
         // These handlers authorize each topic themselves, because the result determines the topic's response
         // rows, its records and whether it is auto-created.
         Request::Produce(_)

@@ -1,8 +1,7 @@
 //! ListConfigResources, versions 0 and 1: lists the resources that DescribeConfigs can describe. Version 0
 //! was called ListClientMetricsResources, and lists only client metrics subscriptions.
 //!
-//! Only groups that have their own configs are listed. Client metrics subscriptions cannot be created, so
-//! that list is always empty.
+//! Only groups that have their own configs are listed.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +10,10 @@ use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::configs::{RESOURCE_BROKER_LOGGER, RESOURCE_CLIENT_METRICS};
-use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
+use super::configs::RESOURCE_BROKER_LOGGER;
+use crate::metadata::controller::configs::{
+    RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP, RESOURCE_TOPIC,
+};
 use crate::metadata::snapshot::Snapshot;
 
 /// Handles a ListConfigResources request received on `listener`.
@@ -55,6 +56,9 @@ fn names(snapshot: &Snapshot, kind: i8, listener: &str) -> Vec<StrBytes> {
             snapshot.reachable(listener).map(|(node, ..)| StrBytes::from_string(node.0.to_string())).collect()
         }
         RESOURCE_GROUP => snapshot.groups.configs.keys().cloned().map(StrBytes::from_string).collect(),
+        RESOURCE_CLIENT_METRICS => {
+            snapshot.subscriptions.configs.keys().cloned().map(StrBytes::from_string).collect()
+        }
         _ => Vec::new(),
     }
 }

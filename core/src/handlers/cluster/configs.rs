@@ -17,15 +17,15 @@ use tracing::level_filters::LevelFilter;
 
 use crate::config::definition::{ConfigDefinition, UpdateMode};
 use crate::config::layers::{BrokerLayers, ConfigMap, Source, SourcedValue, topic_chain, topic_value};
-use crate::config::tables::{broker_configs, group_configs, topic_configs};
-use crate::metadata::controller::configs::{RESOURCE_BROKER, RESOURCE_GROUP, RESOURCE_TOPIC};
+use crate::config::tables::{broker_configs, client_metrics_configs, group_configs, topic_configs};
+use crate::metadata::controller::configs::{
+    RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP, RESOURCE_TOPIC,
+};
 use crate::metadata::names::check_topic_name;
 use crate::metadata::snapshot::Snapshot;
 
 /// Kafka's resource type for broker loggers, whose configs cannot be changed in chronik.
 pub const RESOURCE_BROKER_LOGGER: i8 = 8;
-/// Kafka's resource type for client metrics subscriptions.
-pub const RESOURCE_CLIENT_METRICS: i8 = 16;
 
 /// Kafka's config source for logger levels.
 const SOURCE_BROKER_LOGGER: i8 = 6;
@@ -92,8 +92,17 @@ fn describe(
             invalid(format!("Unexpected broker id, expected {} but received {name}", snapshot.node))
         }
         (RESOURCE_GROUP, "") => invalid("Group name must not be empty".to_owned()),
-        (RESOURCE_GROUP, name) => Ok(wanted
-            .of_group(&snapshot.groups.configs.get(name).cloned().unwrap_or_default(), &snapshot.layers)),
+        (RESOURCE_GROUP, name) => {
+            let own = snapshot.groups.configs.get(name).cloned().unwrap_or_default();
+            Ok(wanted.of_named(group_configs(), Source::Group, &own, &snapshot.layers))
+        }
+        (RESOURCE_CLIENT_METRICS, "") => {
+            invalid("Client metrics subscription name must not be empty".to_owned())
+        }
+        (RESOURCE_CLIENT_METRICS, name) => {
+            let own = snapshot.subscriptions.configs.get(name).cloned().unwrap_or_default();
+            Ok(wanted.of_named(client_metrics_configs(), Source::ClientMetrics, &own, &snapshot.layers))
+        }
         (kind, _) => invalid(format!("Resource type {kind} is not supported by this broker.")),
     }
 }
@@ -119,15 +128,22 @@ impl Wanted<'_> {
             .collect()
     }
 
-    fn of_group(&self, own: &ConfigMap, layers: &BrokerLayers) -> Vec<DescribeConfigsResourceResult> {
-        let wanted = group_configs().iter().filter(|definition| self.includes(definition.name));
+    /// Reports the configs of a group or a subscription. `source` is the source of the values in `own`.
+    fn of_named(
+        &self,
+        definitions: &'static [ConfigDefinition],
+        source: Source,
+        own: &ConfigMap,
+        layers: &BrokerLayers,
+    ) -> Vec<DescribeConfigsResourceResult> {
+        let wanted = definitions.iter().filter(|definition| self.includes(definition.name));
         wanted
             .map(|definition| {
                 let mut chain = topic_chain(definition, own, layers);
                 chain
                     .iter_mut()
                     .filter(|entry| entry.source == Source::Topic)
-                    .for_each(|entry| entry.source = Source::Group);
+                    .for_each(|entry| entry.source = source);
                 self.row(definition, Some(topic_value(definition, own, layers)), chain, false)
             })
             .collect()

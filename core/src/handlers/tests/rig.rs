@@ -79,6 +79,7 @@ impl Rig {
             password_thread: None,
             store: None,
             mirrors: Arc::default(),
+            telemetry: Default::default(),
             data_dir: "".into(),
         };
         let address = "127.0.0.1:1".parse().unwrap();

@@ -30,8 +30,8 @@ use std::sync::{Arc, mpsc};
 
 use chronik_net::acceptor::Accepted;
 use chronik_net::peer::handshake::{
-    COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, MIRRORS_FROM, SECURITY_FROM, TIERING_FROM,
-    TRANSACTIONS_FROM, WRITE_CACHING_FROM,
+    CLIENT_METRICS_FROM, COMPACTION_FROM, GROUPS_FROM, KAFKA_4_4_FROM, MIRRORS_FROM, SECURITY_FROM,
+    TIERING_FROM, TRANSACTIONS_FROM, WRITE_CACHING_FROM,
 };
 use chronik_net::peer::listener::MovedLink;
 use chronik_net::peer::security::{LinkSecurity, LinkTls};
@@ -290,6 +290,7 @@ impl Peers {
                 && before.has_write_caching == snapshot.has_write_caching
                 && before.tiering_level == snapshot.tiering_level
                 && before.has_mirrors == snapshot.has_mirrors
+                && before.has_client_metrics == snapshot.has_client_metrics
                 && before.kafka_4_4_level == snapshot.kafka_4_4_level
         });
         let same_cluster = before.as_ref().is_some_and(|before| before.cluster_id == snapshot.cluster_id);
@@ -305,7 +306,9 @@ impl Peers {
             let _ = self.notices.send(Notice::Cluster(id.clone()));
         }
         let Some(network) = &self.network else { return };
-        if snapshot.kafka_4_4_level >= KAFKA_4_4_USED {
+        if snapshot.has_client_metrics {
+            network.registry.refuse_below(CLIENT_METRICS_FROM);
+        } else if snapshot.kafka_4_4_level >= KAFKA_4_4_USED {
             network.registry.refuse_below(KAFKA_4_4_FROM);
         } else if snapshot.has_mirrors {
             network.registry.refuse_below(MIRRORS_FROM);

@@ -143,7 +143,8 @@ fn encode_cold_request(request: &Request, version: i16) -> BytesMut {
         ListConfigResources AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit UpdateFeatures
         DescribeTransactions ListTransactions SaslHandshake DescribeAcls CreateAcls DeleteAcls SaslAuthenticate
         DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials
-        CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken)
+        CreateDelegationToken RenewDelegationToken ExpireDelegationToken DescribeDelegationToken
+        GetTelemetrySubscriptions PushTelemetry)
 }
 
 /// Whether `kafka_protocol` cannot encode this request.

@@ -4,7 +4,7 @@
 use super::super::SUPPORTED;
 
 /// Key, name, minimum and maximum version, from the ApiVersions response of a Kafka 4.4.0 node with default
-/// settings.
+/// settings, and the two APIs that a telemetry plugin adds.
 const KAFKA: &[(i16, &str, i16, i16)] = &[
     (0, "Produce", 0, 13),
     (1, "Fetch", 4, 18),
@@ -63,6 +63,8 @@ const KAFKA: &[(i16, &str, i16, i16)] = &[
     (66, "ListTransactions", 0, 2),
     (68, "ConsumerGroupHeartbeat", 0, 1),
     (69, "ConsumerGroupDescribe", 0, 1),
+    (71, "GetTelemetrySubscriptions", 0, 0),
+    (72, "PushTelemetry", 0, 0),
     (74, "ListConfigResources", 0, 1),
     (75, "DescribeTopicPartitions", 0, 0),
     (76, "ShareGroupHeartbeat", 1, 1),

@@ -20,9 +20,11 @@ use chronik_wal_format::types::NodeId;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::features::{needs_client_metrics, needs_kafka_4_4};
 use super::placer::{Draft, Placer};
 use super::{Controller, Plan, REQUEST_PARTITIONS_MAX};
-use crate::command::{Command, ConfigScope, TIERING, uuid_text};
+use crate::client_metrics;
+use crate::command::{CLIENT_METRICS, Command, ConfigScope, KAFKA_4_4, TIERING, uuid_text};
 use crate::names::{CLUSTER_METADATA, check_topic_name, is_internal};
 use crate::security::UserKey;
 use crate::snapshot::Snapshot;
@@ -58,7 +60,7 @@ pub struct TopicToRestore {
 pub enum RestoreItem {
     /// The first producer id that the lost cluster had not allocated.
     ProducerIds(i64),
-    /// The dynamic configs of all brokers, of one broker or of a group.
+    /// The dynamic configs of all brokers, of one broker, of a group or of a client metrics subscription.
     Configs(ConfigScope, ConfigMap),
     /// A topic.
     Topic(TopicToRestore),
@@ -85,7 +87,13 @@ impl RestoreItem {
     pub fn settings_of(state: &MetadataState) -> Vec<Self> {
         let brokers = state.broker_configs.iter().map(|(node, map)| (ConfigScope::Broker(*node), map));
         let groups = state.group_configs.iter().map(|(id, map)| (ConfigScope::Group(id.clone()), map));
-        let all = [(ConfigScope::Cluster, &state.cluster_configs)].into_iter().chain(brokers).chain(groups);
+        let subscriptions =
+            state.subscriptions.iter().map(|(name, map)| (ConfigScope::ClientMetrics(name.clone()), map));
+        let all = [(ConfigScope::Cluster, &state.cluster_configs)]
+            .into_iter()
+            .chain(brokers)
+            .chain(groups)
+            .chain(subscriptions);
         let configs =
             all.filter(|(_, map)| !map.is_empty()).map(|(scope, map)| Self::Configs(scope, (**map).clone()));
         configs.chain([Self::ProducerIds(state.next_producer_id)]).collect()
@@ -143,9 +151,10 @@ fn check_step(items: &[RestoreItem], state: &MetadataState) -> Result<(), String
 
 fn commands_for(item: &RestoreItem, draft: &Draft, snapshot: &Snapshot) -> Result<Vec<Command>, String> {
     let commands = unchecked_commands(item, draft, snapshot)?;
-    if draft.state.feature_level(crate::command::KAFKA_4_4) == 0
-        && commands.iter().any(super::features::needs_kafka_4_4)
-    {
+    let lacks = |feature, needs: fn(&Command) -> bool| {
+        draft.state.feature_level(feature) == 0 && commands.iter().any(needs)
+    };
+    if lacks(KAFKA_4_4, needs_kafka_4_4) || lacks(CLIENT_METRICS, needs_client_metrics) {
         return Err("the backup can be restored once every node of the cluster has been upgraded and is up"
             .to_owned());
     }
@@ -165,8 +174,7 @@ fn unchecked_commands(
             Vec::from_iter((first >= state.next_producer_id()).then_some(command))
         }
         RestoreItem::Configs(scope, configs) => {
-            let changes =
-                new_configs(scope, configs, state, &snapshot.layers).map_err(|why| why.to_string())?;
+            let changes = new_configs(scope, configs, state, &snapshot.layers)?;
             Vec::from_iter(
                 (!changes.is_empty()).then(|| Command::ChangeConfigs { scope: scope.clone(), changes }),
             )
@@ -198,17 +206,25 @@ fn new_configs(
     configs: &ConfigMap,
     state: &MetadataState,
     layers: &BrokerLayers,
-) -> Result<BTreeMap<String, Option<String>>, ConfigError> {
+) -> Result<BTreeMap<String, Option<String>>, String> {
     let current = match scope {
         ConfigScope::Cluster => Some(&**state.cluster_configs()),
         ConfigScope::Broker(node) if state.brokers().contains_key(node) => Some(state.set_for_broker(*node)),
         ConfigScope::Group(id) => state.group_configs.get(id).map(|configs| &**configs),
-        ConfigScope::Broker(_) | ConfigScope::Topic(_) => return Ok(BTreeMap::new()),
+        // The configs of a subscription belong together, so an existing one is not extended.
+        ConfigScope::ClientMetrics(name) if !state.subscriptions.contains_key(name) => {
+            client_metrics::check_new(name, state.subscriptions.len()).map_err(|why| why.message)?;
+            None
+        }
+        ConfigScope::Broker(_) | ConfigScope::Topic(_) | ConfigScope::ClientMetrics(_) => {
+            return Ok(BTreeMap::new());
+        }
     };
     let check = |(name, value): (&String, &String)| {
         let value = match scope {
-            ConfigScope::Group(_) => check_group_config(name, value, layers),
-            _ => check_dynamic(name, value, *scope == ConfigScope::Cluster),
+            ConfigScope::Group(_) => check_group_config(name, value, layers).map_err(|why| why.to_string()),
+            ConfigScope::ClientMetrics(_) => client_metrics::check(name, value).map_err(|why| why.message),
+            _ => check_dynamic(name, value, *scope == ConfigScope::Cluster).map_err(|why| why.to_string()),
         };
         Ok((name.clone(), Some(value?)))
     };

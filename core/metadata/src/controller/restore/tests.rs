@@ -41,6 +41,20 @@ fn a_repeated_step_changes_nothing() {
 }
 
 #[test]
+fn a_subscription_is_restored_once_every_node_supports_it() {
+    let scope = || ConfigScope::ClientMetrics("s".to_owned());
+    let item = |name: &str, value: &str| RestoreItem::Configs(scope(), [(name.into(), value.into())].into());
+    let mut world = world();
+    assert!(restore(&mut world, &[item("metrics", "*")]).unwrap_err().contains("upgraded"));
+    let plan = world.controller.plan_features(u16::MAX, false);
+    world.commit(plan);
+    assert!(restore(&mut world, &[item("match", "nobody")]).unwrap_err().contains("Illegal"));
+    restore(&mut world, &[item("metrics", "*"), item("interval.ms", "100")]).unwrap();
+    assert_eq!(RestoreItem::settings_of(&world.state)[0], item("metrics", "*"));
+    assert!(world.builder.current().has_client_metrics);
+}
+
+#[test]
 fn a_step_with_an_invalid_item_changes_nothing() {
     assert!(restore(&mut World::with(3, &[]), &[topic(|_| ())]).unwrap_err().contains("store.url"));
     for item in [

@@ -21,8 +21,8 @@ use uuid::Uuid;
 use super::{Departures, FinalizedFeatures, Leader, PartitionView, Snapshot, TopicView};
 use crate::chunk_map::ChunkMap;
 use crate::command::{
-    ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4, MIRRORS, Replica, TIERING,
-    TRANSACTION_VERSION, WRITE_CACHING, WRITE_CACHING_USED,
+    CLIENT_METRICS, CLIENT_METRICS_USED, ConfigScope, FEATURES_EPOCH, GROUPS, GROUPS_USED, KAFKA_4_4,
+    MIRRORS, Replica, TIERING, TRANSACTION_VERSION, WRITE_CACHING, WRITE_CACHING_USED,
 };
 use crate::groups::GroupRules;
 use crate::state::{Change, MetadataState, Partition, Topic};
@@ -74,6 +74,8 @@ impl SnapshotBuilder {
             store: Default::default(),
             has_mirrors: false,
             kafka_4_4_level: 0,
+            has_client_metrics: false,
+            subscriptions: Arc::default(),
             mirrors: Default::default(),
             groups: Arc::default(),
             security: Arc::default(),
@@ -116,6 +118,7 @@ impl SnapshotBuilder {
         self.working.mirrors = state.mirrors().clone();
         self.read_departures(state);
         self.read_layers(state);
+        self.read_subscriptions(state);
         let before = std::mem::take(&mut self.working.topics);
         self.working.names = ChunkMap::default();
         for topic in state.topics().values() {
@@ -187,6 +190,7 @@ impl SnapshotBuilder {
                     );
                 }
             }
+            Change::ConfigsChanged(ConfigScope::ClientMetrics(_)) => self.read_subscriptions(state),
             Change::ConfigsChanged(_) | Change::FeatureChanged(_) => {
                 self.read_layers(state);
                 self.resolve_all_topics();
@@ -294,6 +298,10 @@ impl SnapshotBuilder {
         }
     }
 
+    fn read_subscriptions(&mut self, state: &MetadataState) {
+        self.working.subscriptions = Arc::new(self.working.subscriptions.with_configs(&state.subscriptions));
+    }
+
     fn read_layers(&mut self, state: &MetadataState) {
         let layers = BrokerLayers {
             fixed: Arc::clone(&self.working.layers.fixed),
@@ -312,6 +320,7 @@ impl SnapshotBuilder {
         self.working.tiering_level = state.feature_level(TIERING);
         self.working.has_mirrors = state.feature_level(MIRRORS) > 0;
         self.working.kafka_4_4_level = state.feature_level(KAFKA_4_4);
+        self.working.has_client_metrics = state.feature_level(CLIENT_METRICS) >= CLIENT_METRICS_USED;
         self.working.groups = Arc::new(GroupRules::new(&state.group_configs, &layers));
         self.working.features = FinalizedFeatures {
             transaction_version: state.feature_level(TRANSACTION_VERSION),

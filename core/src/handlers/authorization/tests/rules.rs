@@ -66,6 +66,7 @@ fn about_topics() -> Vec<Rule> {
         rule(Api::DescribeConfigs, &[(DescribeConfigs, Group, PARTS, 30)], ask::describe_configs::<32>),
         rule(Api::DescribeConfigs, SEES_CONFIGS, ask::describe_configs::<4>),
         rule(Api::DescribeConfigs, SEES_CONFIGS, ask::describe_configs::<8>),
+        rule(Api::DescribeConfigs, SEES_CONFIGS, ask::describe_configs::<16>),
         rule(Api::AlterConfigs, &[(AlterConfigs, Topic, PARTS, 29)], ask::replace_configs::<2>),
         rule(Api::AlterConfigs, &[(AlterConfigs, Group, PARTS, 30)], ask::replace_configs::<32>),
         rule(Api::AlterConfigs, CHANGES_CONFIGS, ask::replace_configs::<4>),
@@ -158,7 +159,9 @@ fn about_the_cluster() -> Vec<Rule> {
 
 /// APIs that `judge` never denies: they are open to everyone, authorized by their handlers, or filtered
 /// afterwards.
-pub(super) const OTHERS: [Api; 26] = [
+pub(super) const OTHERS: [Api; 28] = [
+    Api::GetTelemetrySubscriptions,
+    Api::PushTelemetry,
     Api::ConsumerGroupHeartbeat,
     Api::ConsumerGroupDescribe,
     Api::ShareGroupHeartbeat,

@@ -1,0 +1,77 @@
+//! A thread that runs CPU-heavy jobs for the handlers of one shard, so that the jobs do not stall the shard.
+//!
+//! Invariant: the number of queued jobs is bounded, in total and for each client address.
+
+use std::any::Any;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use chronik_net::rt::event::{OneShotSender, oneshot};
+use chronik_net::rt::executor::spawn;
+use chronik_net::rt::helper::HelperPool;
+use chronik_net::rt::mailbox::{Receiver, mailbox};
+
+/// A job's id and its result.
+type Finished = (u64, Box<dyn Any + Send>);
+
+/// The address of a job's client, and the sender for its result.
+type Waiter = (IpAddr, OneShotSender<Box<dyn Any + Send>>);
+
+/// The thread and its queue.
+pub struct JobThread {
+    pool: HelperPool<Finished>,
+    waiting: RefCell<BTreeMap<u64, Waiter>>,
+    waiting_of_address_max: usize,
+    last: Cell<u64>,
+}
+
+impl JobThread {
+    /// Starts a thread for the calling shard.
+    ///
+    /// # Errors
+    /// If a file descriptor or thread cannot be created.
+    pub fn start(name: &str, waiting_max: usize, waiting_of_address_max: usize) -> io::Result<Rc<Self>> {
+        let (sender, inbox) = mailbox::<Finished>(waiting_max)?;
+        let inbox = inbox.bind()?;
+        let pool = HelperPool::start(name, 1, waiting_max, &sender)?;
+        let thread =
+            Rc::new(Self { pool, waiting: RefCell::default(), waiting_of_address_max, last: Cell::new(0) });
+        spawn(thread.clone().hand_out(inbox));
+        Ok(thread)
+    }
+
+    /// Runs a job for the client at `from`. Returns `None` if too many jobs are queued.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        from: IpAddr,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        if self.waiting.borrow().values().filter(|(address, _)| *address == from).count()
+            >= self.waiting_of_address_max
+        {
+            return None;
+        }
+        let number = self.last.get() + 1;
+        self.last.set(number);
+        let job = Box::new(move || -> Finished { (number, Box::new(job())) });
+        if self.pool.try_submit(job).is_err() {
+            return None;
+        }
+        let (sender, receiver) = oneshot();
+        self.waiting.borrow_mut().insert(number, (from, sender));
+        receiver.await?.downcast().ok().map(|outcome| *outcome)
+    }
+
+    async fn hand_out(self: Rc<Self>, mut inbox: Receiver<Finished>) {
+        loop {
+            let (number, result) = inbox.recv().await;
+            let sender = self.waiting.borrow_mut().remove(&number);
+            if let Some((_, sender)) = sender {
+                sender.send(result);
+            }
+        }
+    }
+}
