@@ -11,6 +11,7 @@ mod bench_report;
 mod bench_secured;
 mod client_go;
 mod client_java;
+mod client_metrics;
 mod client_node;
 mod client_python;
 mod cluster_balance;
