@@ -11,9 +11,12 @@ COPY . .
 ARG GIT_COMMIT
 RUN CARGO_PROFILE_DIST_DEBUG=0 cargo build --profile dist --locked --package chronik-core --bin chronik-server
 
+# core/deploy/image reads the user, variables, ports, volume and command of this stage. It cannot read quoted variables.
 FROM debian:bookworm-slim
 RUN useradd --system --uid 999 --home-dir /var/lib/chronik --create-home --shell /usr/sbin/nologin chronik
 COPY --from=build /src/target/dist/chronik-server /usr/local/bin/chronik-server
+# For object stores and identity providers.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 USER chronik
 WORKDIR /var/lib/chronik
 # Kafka, other nodes, admin. Everything is set by CHRONIK_* variables; a node file works as well (CHRONIK_CONFIG).

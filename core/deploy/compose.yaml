@@ -1,5 +1,6 @@
 # Three chronik nodes. From the top of the repository:
 #   docker compose -f core/deploy/compose.yaml up --build
+# With the image of core/deploy/package, tag it as `chronik` and pass --no-build instead.
 # Clients on this machine: localhost:9092, localhost:9093, localhost:9094. Clients in the network of this file:
 # chronik1:19092, chronik2:19092, chronik3:19092.
 name: chronik

@@ -12,12 +12,13 @@
 //! - [`wire`], [`records`] and [`topics`]: a minimal test client, for requests that no client library would
 //!   send
 //! - [`loopdisk`]: a small file system that tests can fill
+//! - [`container`] and [`kubernetes`]: containers in runc, and a Kubernetes control plane
 //! - [`stalls`]: detection of machine stalls
 //! - [`sim`]: a whole node simulated in one thread from one seed
 //!
 //! Invariants:
 //!
-//! - Every listener binds to a free loopback port.
+//! - Every listener binds to a free loopback port, or is in a network namespace of its test.
 //! - All files are under the target directory or `.clients/`.
 //! - A test leaves no process behind, whether it passes or fails.
 //! - A panic in a broker's server log fails the test.
@@ -34,6 +35,7 @@ pub mod cgroup;
 pub mod chaos;
 pub mod cluster;
 pub mod compare;
+pub mod container;
 pub mod documents;
 pub mod fuzz_bodies;
 pub mod fuzz_inputs;
@@ -42,6 +44,7 @@ mod fuzz_tiered;
 pub mod groups;
 pub mod history;
 pub mod http;
+pub mod kubernetes;
 pub mod lock;
 pub mod loopdisk;
 pub mod paths;

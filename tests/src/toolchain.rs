@@ -24,6 +24,10 @@ const COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy"
 const REGISTRY: &str = "io.apicurio:apicurio-registry-app:3.3.3:tar.gz:all";
 const REGISTRY_JAVA: u32 = 21;
 
+/// The conda-forge packages with Helm, kubectl and a Kubernetes control plane.
+const KUBERNETES: &str =
+    "kubernetes-helm=4.2.0 kubernetes-client=1.34.3 kubernetes-server=1.34.3 etcd=3.4.16";
+
 /// The remedy for a missing operating system package.
 const INSTALL_PACKAGE: &str = "tests/run-ignored installs it";
 
@@ -194,6 +198,21 @@ pub fn s3_server() -> PathBuf {
         stamp(&directory, S3_SERVER.as_bytes());
     }
     directory.join("versitygw")
+}
+
+/// Returns the directory with Helm, kubectl and a Kubernetes control plane, which are downloaded on first use.
+#[must_use]
+pub fn kubernetes() -> PathBuf {
+    assert_test_is_ignored("Helm and Kubernetes");
+    let (directory, _guard) = (paths::clients().join("kubernetes"), lock::acquire("setup-kubernetes"));
+    if !up_to_date(&directory, KUBERNETES.as_bytes()) {
+        let _ = std::fs::remove_dir_all(&directory);
+        let mut install = Command::new("micromamba");
+        install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(&directory);
+        crate::program::run("micromamba", install.args(KUBERNETES.split(' ')));
+        stamp(&directory, KUBERNETES.as_bytes());
+    }
+    directory.join("bin")
 }
 
 /// Returns the class path of Aiven's tiered storage plug-in for Kafka, which is downloaded on first use.

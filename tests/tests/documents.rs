@@ -187,17 +187,20 @@ fn generated_tables_match_the_code() {
 }
 
 /// Third-party programs. The manual may show their commands, but this test does not check their arguments.
-const OF_OTHERS: [&str; 18] = [
+const OF_OTHERS: [&str; 21] = [
     "apt",
     "chromium",
     "curl",
     "docker",
     "export",
+    "helm",
     "kcat",
     "keytool",
+    "kubectl",
     "mv",
     "openssl",
     "pidof",
+    "podman",
     "promtool",
     "seq",
     "sudo",

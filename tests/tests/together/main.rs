@@ -9,6 +9,7 @@ mod bench_modes;
 mod bench_native;
 mod bench_report;
 mod bench_secured;
+mod chart;
 mod client_go;
 mod client_java;
 mod client_metrics;

@@ -1,0 +1,65 @@
+{{/* Name of the StatefulSet and of the bootstrap Service, and the prefix of all other names. */}}
+{{- define "chronik.name" -}}
+{{ contains "chronik" .Release.Name | ternary .Release.Name (printf "%s-chronik" .Release.Name) }}
+{{- end }}
+
+{{/* DNS suffix of the Services. */}}
+{{- define "chronik.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* DNS suffix of the pods. */}}
+{{- define "chronik.nodeDomain" -}}
+{{ include "chronik.name" . }}-nodes.{{ include "chronik.domain" . }}
+{{- end }}
+
+{{- define "chronik.kafkaPort" -}}
+{{ .Values.security.enabled | ternary 9093 9092 }}
+{{- end }}
+
+{{- define "chronik.selector" -}}
+app.kubernetes.io/name: chronik
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "chronik.labels" -}}
+{{ include "chronik.selector" . }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* The value of CHRONIK_PEERS. */}}
+{{- define "chronik.peers" -}}
+{{- $peers := list }}
+{{- range $id := untilStep 1 (add1 .Values.replicas | int) 1 }}
+{{- $host := printf "%s-%d.%s" (include "chronik.name" $) $id (include "chronik.nodeDomain" $) }}
+{{- $peers = append $peers (printf "%d=%s:%s,%s:5001" $id $host (include "chronik.kafkaPort" $) $host) }}
+{{- end }}
+{{- join ";" $peers }}
+{{- end }}
+
+{{/* The console's variables, without their common prefix. */}}
+{{- define "chronik.consoleVariables" -}}
+{{- $console := .Values.console }}
+{{- if $console.enabled }}
+CONSOLE: {{ $console.service | ternary "0.0.0.0" "127.0.0.1" }}:9680
+{{- $hosts := $console.hosts }}
+{{- if $console.service }}
+{{- $service := printf "%s-console" (include "chronik.name" .) }}
+{{- range list "" (print "." .Release.Namespace) (print "." .Release.Namespace ".svc") (print "." (include "chronik.domain" .)) }}
+{{- $hosts = append $hosts (print $service .) }}
+{{- end }}
+{{- end }}
+{{- with $hosts }}
+CONSOLE_HOSTS: {{ join "," . | quote }}
+{{- end }}
+{{- if .Values.security.enabled }}
+TLS_CONSOLE: true
+{{- else if $console.service }}
+CONSOLE_ALLOW_INSECURE: true
+{{- end }}
+{{- if $console.readOnly }}
+CONSOLE_READ_ONLY: true
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,80 @@
+{{- $name := include "chronik.name" . -}}
+# The DNS names of the nodes. A new cluster forms only when all nodes reach each other, and no node is ready before
+# that, so the names must not wait for readiness.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-nodes
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "chronik.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "chronik.selector" . | nindent 4 }}
+  ports:
+    - {name: kafka, port: {{ include "chronik.kafkaPort" . }}, targetPort: kafka}
+    - {name: raft, port: 5001, targetPort: raft}
+    - {name: admin, port: 9644, targetPort: admin}
+---
+# The bootstrap address of clients inside Kubernetes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "chronik.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "chronik.selector" . | nindent 4 }}
+  ports:
+    - {name: kafka, port: {{ include "chronik.kafkaPort" . }}, targetPort: kafka}
+{{- if .Values.external.enabled }}
+{{- range $index, $node := .Values.external.nodes }}
+---
+# The external address of one node. A node can lead partitions before it is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-{{ add1 $index }}-external
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "chronik.labels" $ | nindent 4 }}
+  {{- with $node.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $.Values.external.type }}
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "chronik.selector" $ | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ $name }}-{{ add1 $index }}
+  ports:
+    - name: external
+      port: {{ int $node.port }}
+      targetPort: external
+      {{- if eq $.Values.external.type "NodePort" }}
+      nodePort: {{ int $node.port }}
+      {{- end }}
+{{- end }}
+{{- end }}
+{{- if .Values.console.service }}
+---
+# A console session belongs to one node, so a browser must keep reaching the same pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-console
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "chronik.labels" . | nindent 4 }}
+spec:
+  sessionAffinity: ClientIP
+  selector:
+    {{- include "chronik.selector" . | nindent 4 }}
+  ports:
+    - {name: console, port: 9680, targetPort: console}
+{{- end }}

@@ -1,0 +1,104 @@
+# The manual of this chart is core/docs/kubernetes.md. The chart has not run on Kubernetes yet.
+
+# Number of nodes: 1, or 3 and more. Pod NAME-N is node N, counted from 1.
+replicas: 3
+# Ids of the nodes that `cluster drain` and `cluster remove` have taken out of the cluster. The chart refuses to
+# lower `replicas` unless every node whose pod would be deleted is listed here.
+removedNodes: []
+
+image:
+  # No public registry has the image. This is its name in the archive that core/deploy/package writes.
+  repository: localhost/chronik
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with credentials for the registry.
+  pullSecrets: []
+
+# Whole CPUs and memory of each node. Each is both the request and the limit.
+cpus: 2
+memory: 4Gi
+# Number of shards of each node. 0 means one per CPU, or one shard on two CPUs.
+shards: 0
+
+# The volume of each node. Use ext4 or XFS. Kubernetes does not let an upgrade change these two values.
+storage:
+  size: 100Gi
+  # Default: the default StorageClass.
+  className: ""
+
+# Path of a seccomp profile that allows io_uring, relative to the kubelet's seccomp directory. Copy this chart's
+# seccomp.json there on every host first. If empty, the container runtime's default profile applies. That usually
+# forbids io_uring, and the nodes then use epoll.
+seccompProfile: ""
+
+# Kafka broker configs, such as `log.retention.ms: 86400000`. Quote numbers that have more than 15 digits.
+config: {}
+# TOML for the node file of every node, such as [store] or [mirrors.NAME]. The chart's own settings override it.
+nodeFile: ""
+
+# TLS for clients, nodes and the admin endpoint, SCRAM-SHA-512 authentication, and ACLs. Choose this at
+# installation: the chart refuses to change it in a running cluster.
+security:
+  enabled: false
+  # Name of a Secret with tls.crt, tls.key and ca.crt. All nodes share the certificate. It must be valid for
+  # *.NAME-nodes.NAMESPACE.svc.DOMAIN, for NAME.NAMESPACE.svc.DOMAIN, and for the external hosts.
+  tlsSecret: ""
+  # Name of a Secret whose key `users` has the initial users, as `chronik-server security init` writes them.
+  usersSecret: ""
+  # Principals that may perform every operation.
+  superUsers:
+    - User:admin
+
+# A second listener and a Service for each node, for clients outside Kubernetes.
+external:
+  enabled: false
+  # LoadBalancer or NodePort.
+  type: LoadBalancer
+  # The address that each node advertises, in the order of the node ids. `port` is the port of the load balancer, or
+  # the node port. `annotations` go on that node's Service. For example:
+  #   - {host: kafka-1.example.com, port: 9094, annotations: {}}
+  nodes: []
+  # Whether to allow external addresses without `security.enabled`. Everyone who reaches them has full access.
+  allowInsecure: false
+
+# The web console, on port 9680.
+console:
+  # Without `service`, the console listens only on the pod's loopback address, for `kubectl port-forward`.
+  enabled: false
+  # Whether to create the Service NAME-console. Needs `security.enabled` or `allowInsecure`.
+  service: false
+  # Whether to allow the Service without `security.enabled`. Everyone who reaches it has full access.
+  allowInsecure: false
+  # Host names under which browsers reach the console, besides those of the Service. With `security.enabled`, the
+  # certificate must be valid for the name that a browser uses.
+  hosts: []
+  readOnly: false
+
+# A PodMonitor for the Prometheus Operator.
+podMonitor:
+  enabled: false
+  interval: 30s
+  # Labels by which your Prometheus selects PodMonitors.
+  labels: {}
+  # With `security.enabled`: name of a Secret with the `username` and `password` of a user who has DESCRIBE on the
+  # cluster.
+  credentialsSecret: ""
+
+# Whether each node needs a host of its own. Turn this off only for trials: one host failure can then stop a majority.
+onePodPerHost: true
+# Time for which a restarted node must be ready before a rolling restart continues.
+minReadySeconds: 10
+# DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+# These values are copied into the pod or its container.
+serviceAccountName: ""
+priorityClassName: ""
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,0 +1,248 @@
+//! Runs the pods of one Kubernetes namespace in runc, in place of the kubelet and the cluster's DNS.
+//!
+//! A pod's command, variables, user, volumes, probes and host names come from the objects in the API server. In
+//! place of the image, it gets the server under test, the machine's libraries and the Dockerfile's variables.
+//! Every pod runs under the chart's seccomp profile. A running pod is not restarted when its template changes.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::{Kubernetes, items, text};
+use crate::broker::server_binary;
+use crate::container::{Container, Namespace, bind, seccomp_profile};
+use crate::paths;
+
+/// Interval between probes of a pod.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The running pods of a namespace.
+#[derive(Debug)]
+pub struct Pods<'a> {
+    kubernetes: &'a Kubernetes,
+    namespace: &'a str,
+    running: BTreeMap<String, (Container, Namespace)>,
+    bridge: Namespace,
+    directory: tempfile::TempDir,
+}
+
+impl<'a> Pods<'a> {
+    /// Creates the network of the pods.
+    #[must_use]
+    pub fn new(kubernetes: &'a Kubernetes, namespace: &'a str) -> Self {
+        let (bridge, directory) = (Namespace::bridge(), paths::scratch("pods"));
+        Self { kubernetes, namespace, running: BTreeMap::new(), bridge, directory }
+    }
+
+    /// Starts the pods that the StatefulSet controller has created, stops those that it has deleted, and waits
+    /// until all pass their probes.
+    pub fn sync(&mut self) {
+        let get = format!("kubectl -n {} get", self.namespace);
+        self.kubernetes.wait_for(&format!(
+            "[ $({get} pods -o name | wc -l) = $({get} statefulsets -o 'jsonpath={{..spec.replicas}}') ]"
+        ));
+        let objects = self.kubernetes.objects(self.namespace, "pods,services,configmaps,secrets");
+        let pods: Vec<&Value> = objects.iter().filter(|object| object["kind"] == "Pod").collect();
+        self.running.retain(|running, (container, _)| {
+            let exists = pods.iter().any(|pod| name(pod) == running);
+            if !exists {
+                container.stop("SIGTERM");
+            }
+            exists
+        });
+        // The running containers have this file mounted, and see the new content.
+        fs::write(self.directory.path().join("hosts"), self.hosts(&objects, &pods)).expect("a writable file");
+        for pod in &pods {
+            if !self.running.contains_key(name(pod)) {
+                self.running.insert(name(pod).to_owned(), self.start(pod, &objects));
+            }
+        }
+        for (pod, probe) in pods.iter().flat_map(|pod| [(pod, "livenessProbe"), (pod, "readinessProbe")]) {
+            let get = &container(pod)[probe]["httpGet"];
+            let (scheme, port) = (text(&get["scheme"]), port(pod, &get["port"]));
+            let url = format!("{scheme}://{}:{port}{}", address(pod), text(&get["path"]));
+            // The kubelet does not verify the certificate either.
+            let mut curl = self.bridge.command("curl");
+            curl.args(["--silent", "--fail", "--insecure", "--noproxy", "*", "--max-time", "5", &url]);
+            let (container, _) = self.running.get_mut(name(pod)).expect("the pod was started");
+            container.wait_until(&format!("{url} succeeds"), |_| {
+                let succeeds = curl.output().expect("nsenter starts").status.success();
+                if !succeeds {
+                    std::thread::sleep(PROBE_INTERVAL);
+                }
+                succeeds
+            });
+        }
+    }
+
+    /// Returns a command that runs `words` in a pod, like `kubectl exec`.
+    #[must_use]
+    pub fn exec(&self, pod: &str, words: &[&str]) -> Command {
+        self.running.get(pod).unwrap_or_else(|| panic!("there is no pod {pod}")).0.exec(words)
+    }
+
+    /// Stops the pods, and asserts that each exits successfully.
+    pub fn stop(mut self) {
+        std::thread::scope(|scope| {
+            for (container, _) in self.running.values_mut() {
+                scope.spawn(|| container.stop("SIGTERM"));
+            }
+        });
+    }
+
+    /// Returns a hosts file with the names that resolve while no pod is ready, and the names of the other
+    /// Services. Such a name leads to the Service's first pod, as does a load balancer's `host` annotation.
+    fn hosts(&self, objects: &[Value], pods: &[&Value]) -> String {
+        let mut hosts = "127.0.0.1 localhost\n".to_owned();
+        for service in objects.iter().filter(|object| object["kind"] == "Service") {
+            let (spec, domain) = (&service["spec"], format!("{}.svc.cluster.local", self.namespace));
+            let Some(selector) = spec["selector"].as_object() else { continue };
+            let is_selected =
+                |pod: &&&Value| selector.iter().all(|(key, value)| pod["metadata"]["labels"][key] == *value);
+            let selected: Vec<&Value> = pods.iter().filter(is_selected).copied().collect();
+            let first = selected.first().unwrap_or_else(|| panic!("{} selects no pod", name(service)));
+            items(&spec["ports"]).iter().for_each(|one| _ = port(first, &one["targetPort"]));
+            let external = text(&service["metadata"]["annotations"]["host"]);
+            hosts += &format!("{} {}.{domain} {external}\n", address(first), name(service));
+            if spec["clusterIP"] == "None" && spec["publishNotReadyAddresses"] == true {
+                for pod in selected.iter().filter(|pod| pod["spec"]["subdomain"] == name(service)) {
+                    let host = text(&pod["spec"]["hostname"]);
+                    hosts += &format!("{} {host}.{}.{domain}\n", address(pod), name(service));
+                }
+            }
+        }
+        hosts
+    }
+
+    fn start(&self, pod: &Value, objects: &[Value]) -> (Container, Namespace) {
+        let bundle = self.directory.path().join(text(&pod["metadata"]["uid"]));
+        fs::create_dir_all(bundle.join("rootfs")).expect("the directory can be created");
+        let (container, user) = (container(pod), &pod["spec"]["securityContext"]);
+        let mut mounts = vec![
+            json!({ "type": "proc", "source": "proc", "destination": "/proc" }),
+            json!({ "type": "tmpfs", "source": "tmpfs", "destination": "/dev" }),
+            bind(&self.directory.path().join("hosts"), "/etc/hosts", true),
+            bind(&server_binary(), "/usr/local/bin/chronik-server", true),
+        ];
+        let libraries = ["/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());
+        mounts.extend(libraries.map(|path| bind(Path::new(path), path, true)));
+        for mount in items(&container["volumeMounts"]) {
+            let source = create_volume(&bundle, pod, text(&mount["name"]), objects);
+            mounts.push(bind(&source, text(&mount["mountPath"]), mount["readOnly"] == true));
+        }
+        let (arguments, variables) = command(pod, container);
+        let variables = variables.iter().map(|(name, value)| format!("{name}={value}"));
+        let network = self.bridge.add_host(ordinal(pod));
+        let config = json!({
+            "ociVersion": "1.0.2",
+            "root": { "path": "rootfs", "readonly": container["securityContext"]["readOnlyRootFilesystem"] },
+            "process": {
+                "args": arguments,
+                "env": variables.chain(["PATH=/usr/local/bin".to_owned()]).collect::<Vec<_>>(),
+                "cwd": "/",
+                "user": { "uid": user["runAsUser"], "gid": user["runAsGroup"] },
+                "capabilities": {},
+                "noNewPrivileges": true,
+            },
+            "mounts": mounts,
+            "linux": {
+                "namespaces": [{ "type": "mount" }, { "type": "pid" }, { "type": "network", "path": network.path() }],
+                "seccomp": seccomp_profile(),
+            },
+        });
+        (Container::start(&bundle, &config), network)
+    }
+}
+
+/// Returns the command line and the variables of a pod's container, with `$(NAME)` references expanded.
+#[must_use]
+pub fn command(pod: &Value, container: &Value) -> (Vec<String>, BTreeMap<String, String>) {
+    let expand = |value: &Value, variables: &BTreeMap<String, String>| {
+        let replace =
+            |text: String, (name, value): (&String, &String)| text.replace(&format!("$({name})"), value);
+        variables.iter().fold(text(value).to_owned(), replace)
+    };
+    let mut variables = BTreeMap::new();
+    for variable in items(&container["env"]) {
+        let field = text(&variable["valueFrom"]["fieldRef"]["fieldPath"]);
+        let value = match field.split('\'').collect::<Vec<_>>()[..] {
+            [""] => expand(&variable["value"], &variables),
+            ["metadata.name"] => name(pod).to_owned(),
+            ["metadata.labels[", label, "]"] => text(&pod["metadata"]["labels"][label]).to_owned(),
+            _ => panic!("the field {field} is not supported"),
+        };
+        variables.insert(text(&variable["name"]).to_owned(), value);
+    }
+    let words = items(&container["command"]).iter().chain(items(&container["args"]));
+    let words = words.map(|word| expand(word, &variables)).collect();
+    (words, image_variables().into_iter().chain(variables).collect())
+}
+
+/// Returns the variables that the image sets.
+#[must_use]
+pub fn image_variables() -> BTreeMap<String, String> {
+    let dockerfile = fs::read_to_string(paths::repository().join("core/deploy/Dockerfile"));
+    let dockerfile = dockerfile.expect("the Dockerfile can be read").replace("\\\n", " ");
+    let line =
+        dockerfile.lines().find_map(|line| line.strip_prefix("ENV ")).expect("the image has variables");
+    let pairs = line.split_whitespace().filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+/// Creates the directory of a pod's volume. As under the kubelet, it belongs to root and the pod's `fsGroup`.
+fn create_volume(bundle: &Path, pod: &Value, volume: &str, objects: &[Value]) -> PathBuf {
+    let number = |value: &Value| value.as_u64().and_then(|number| u32::try_from(number).ok());
+    let share = |path: &Path, mode: u32| {
+        chown(path, Some(0), number(&pod["spec"]["securityContext"]["fsGroup"])).expect("root may chown");
+        fs::set_permissions(path, Permissions::from_mode(mode)).expect("root may chmod");
+    };
+    let directory = bundle.join(format!("volume-{volume}"));
+    fs::create_dir(&directory).expect("the directory can be created");
+    share(&directory, 0o2775);
+    let spec = items(&pod["spec"]["volumes"]).iter().find(|spec| spec["name"] == volume);
+    let spec = spec.unwrap_or_else(|| panic!("there is no volume {volume}"));
+    for (kind, source, key) in
+        [("ConfigMap", &spec["configMap"], "name"), ("Secret", &spec["secret"], "secretName")]
+    {
+        let Some(wanted) = source[key].as_str() else { continue };
+        let object = objects.iter().find(|object| object["kind"] == kind && name(object) == wanted);
+        let object = object.unwrap_or_else(|| panic!("there is no {kind} {wanted}"));
+        for (file, content) in object["data"].as_object().into_iter().flatten() {
+            let path = directory.join(file);
+            fs::write(&path, text(content)).expect("the file can be written");
+            if kind == "Secret" {
+                let decoded = Command::new("base64").arg("--decode").arg(&path).output();
+                fs::write(&path, decoded.expect("base64 starts").stdout).expect("the file can be written");
+            }
+            share(&path, number(&source["defaultMode"]).expect("the API server sets a mode"));
+        }
+    }
+    directory
+}
+
+fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+fn container(pod: &Value) -> &Value {
+    &pod["spec"]["containers"][0]
+}
+
+fn ordinal(pod: &Value) -> usize {
+    name(pod).rsplit('-').next().and_then(|number| number.parse().ok()).expect("a pod of a StatefulSet")
+}
+
+fn address(pod: &Value) -> String {
+    Namespace::address(ordinal(pod))
+}
+
+/// Returns the number of a named port.
+fn port<'a>(pod: &'a Value, port: &Value) -> &'a Value {
+    let found = items(&container(pod)["ports"]).iter().find(|one| one["name"] == *port);
+    &found.unwrap_or_else(|| panic!("{} has no port {port}", name(pod)))["containerPort"]
+}

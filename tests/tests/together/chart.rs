@@ -1,0 +1,282 @@
+//! Tests the Helm chart with Helm and a real Kubernetes control plane. The commands of the manual's Kubernetes
+//! page run too, and the pods that they create must form clusters.
+
+use std::fs::File;
+use std::process::Stdio;
+use std::time::Duration;
+
+use chronik_core::cli::{Cli, Command};
+use chronik_core::config::server::{ServerConfig, resolve};
+use chronik_tests::documents::{Page, words};
+use chronik_tests::kubernetes::pods::{self, Pods};
+use chronik_tests::kubernetes::{Kubernetes, items, text};
+use chronik_tests::process::soon;
+use chronik_tests::program::run;
+use chronik_tests::{container, lock};
+use serde_json::{Value, json};
+
+const PAGE: &str = "core/docs/kubernetes.md";
+const TEMPLATE: &str = "helm template chronik core/deploy/chart";
+const SECURED: &str = "--set security.enabled=true,security.tlsSecret=tls,security.usersSecret=users";
+const APPLY: &str = "kubectl apply --dry-run=server --warnings-as-errors -o json -f -";
+/// Time limit for a cluster to become healthy on a busy machine.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Values that use every option which the other variants leave at its default.
+const OPTIONS: &str = r#"
+replicas: 5
+cpus: 8
+memory: 16Gi
+image: {tag: "1.10", pullSecrets: [registry]}
+storage: {size: 1Ti, className: fast}
+seccompProfile: chronik.json
+config: {log.retention.ms: 604800000, auto.create.topics.enable: false, log.cleanup.policy: "compact,delete"}
+nodeFile: |
+  rack = "a"
+  [store]
+  url = "file:///archive"
+onePodPerHost: false
+clusterDomain: k8s.example
+serviceAccountName: chronik
+priorityClassName: high
+podAnnotations: {team: data}
+nodeSelector: {disk: nvme}
+tolerations: [{key: kafka, operator: Exists}]
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: topology.kubernetes.io/zone
+    whenUnsatisfiable: DoNotSchedule
+    labelSelector: {matchLabels: {app.kubernetes.io/name: chronik}}
+extraEnv: [{name: CHRONIK_LOG_FORMAT, value: json}]
+extraVolumes: [{name: archive, persistentVolumeClaim: {claimName: archive}}]
+extraVolumeMounts: [{name: archive, mountPath: /archive}]
+"#;
+
+/// Makes the API server accept PodMonitors. It has no schema, so their fields are not validated.
+const POD_MONITOR_DEFINITION: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: podmonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {kind: PodMonitor, plural: podmonitors}
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+";
+
+/// Returns Helm's flags for external addresses at these ports.
+fn external(ports: &[u16]) -> String {
+    let node = |(id, port)| {
+        let host = format!("node{id}.kafka.example.com");
+        json!({ "host": host, "port": port, "annotations": { "host": host } })
+    };
+    let nodes: Value = (1..).zip(ports).map(node).collect();
+    format!("--set external.enabled=true --set-json 'external.nodes={nodes}'")
+}
+
+#[test]
+#[ignore = "needs Helm: run tests/run-ignored"]
+fn wrong_values_are_named() {
+    let _machine = lock::machine_shared();
+    let helm = Kubernetes::offline();
+    helm.run("helm lint --strict core/deploy/chart");
+    let image = format!("image: \"localhost/chronik:{}\"", env!("CARGO_PKG_VERSION"));
+    helm.run(&format!("{TEMPLATE} | grep -F '{image}'"));
+    let node_ports =
+        format!("{SECURED} --set external.type=NodePort {}", external(&[30_001, 30_002, 30_001]));
+    for (flags, expected) in [
+        ("--set replica=3", "'replica' not allowed"),
+        ("--set replicas=0", "/replicas"),
+        ("--set replicas=2", "use 1, or 3 and more"),
+        ("--set cpus=500m", "/cpus"),
+        ("--set memory=4", "/memory"),
+        ("--set 'removedNodes={3}'", "removedNodes lists node 3"),
+        ("--set config.a=1,nodeFile=[kafka]", "move the table's entries to config"),
+        ("--set security.enabled=true", "needs security.tlsSecret"),
+        ("--set security.tlsSecret=tls", "set security.enabled=true"),
+        (&external(&[9094; 3]), "external.allowInsecure=true"),
+        (&external(&[9094; 2]), "external.nodes has 2 entries, but replicas is 3"),
+        (&node_ports, "has the node port 30001 twice"),
+        ("--set console.service=true", "set console.enabled=true"),
+        ("--set console.enabled=true,console.service=true", "console.allowInsecure=true"),
+        (&format!("{SECURED} --set podMonitor.enabled=true"), "set podMonitor.credentialsSecret"),
+        ("--kube-version 1.27.0", "kubeVersion"),
+    ] {
+        helm.refuses(&format!("{TEMPLATE} {flags}"), expected);
+    }
+    helm.refuses("helm template a.b core/deploy/chart", "choose a release name");
+}
+
+/// One control plane serves all three parts, because it takes seconds to start.
+#[test]
+#[ignore = "needs Helm, Kubernetes' control plane, runc and root: run tests/run-ignored"]
+fn kubernetes_accepts_the_chart_and_its_pods_form_clusters() {
+    let _machine = lock::machine_shared();
+    let kubernetes = Kubernetes::start();
+    every_variant_is_accepted(&kubernetes);
+    if container::is_permitted() {
+        a_cluster_grows_and_shrinks(&kubernetes);
+        a_secured_cluster_grows_and_has_external_addresses(&kubernetes);
+    }
+}
+
+/// The objects that the API server would store for one set of values.
+struct Variant(Vec<Value>);
+
+impl Variant {
+    fn accepted(kubernetes: &Kubernetes, flags: &str) -> Self {
+        kubernetes.run(&format!("{TEMPLATE} {flags} >rendered.yaml && {APPLY} <rendered.yaml >stored.json"));
+        let stored = std::fs::read(kubernetes.path().join("stored.json")).expect("the file exists");
+        let list: Value = serde_json::from_slice(&stored).expect("kubectl prints JSON");
+        Self(items(&list["items"]).to_vec())
+    }
+
+    fn get(&self, kind: &str, name: &str) -> &Value {
+        let found = self.0.iter().find(|object| object["kind"] == kind && object["metadata"]["name"] == name);
+        found.unwrap_or_else(|| panic!("there is no {kind} {name}"))
+    }
+
+    fn pod(&self) -> &Value {
+        &self.get("StatefulSet", "chronik")["spec"]["template"]["spec"]
+    }
+
+    /// Reads a node's command line, variables and node file as the server does.
+    fn node(&self, id: u32) -> ServerConfig {
+        let labels = json!({ "apps.kubernetes.io/pod-index": id.to_string() });
+        let pod = json!({ "metadata": { "name": format!("chronik-{id}"), "labels": labels } });
+        let (words, variables) = pods::command(&pod, &self.pod()["containers"][0]);
+        let cli =
+            Cli::read(words.iter().map(Into::into)).unwrap_or_else(|error| panic!("{words:?}: {error}"));
+        let Some(Command::Start(flags)) = cli.command else { panic!("{words:?} does not start a node") };
+        let file = flags.config.as_ref().and_then(|path| path.file_name()?.to_str()).expect("a node file");
+        let content = self.get("ConfigMap", "chronik")["data"][file].as_str().expect("the node file exists");
+        resolve(Some((file, content)), &variables, &flags).unwrap_or_else(|error| panic!("{error}"))
+    }
+}
+
+fn every_variant_is_accepted(kubernetes: &Kubernetes) {
+    kubernetes.write("options.yaml", OPTIONS);
+    kubernetes.write("external.yaml", Page::at(PAGE).blocks("yaml")[0]);
+    kubernetes.write("definition.yaml", POD_MONITOR_DEFINITION);
+    kubernetes.run("kubectl create -f definition.yaml");
+    kubernetes.run("kubectl label namespace default pod-security.kubernetes.io/warn=restricted");
+    kubernetes.wait_for("kubectl get podmonitors");
+    let misspelt = "sed s/minReadySeconds/minReadySecond/";
+    kubernetes
+        .refuses(&format!("{TEMPLATE} | {misspelt} | {APPLY}"), "unknown field \"spec.minReadySecond\"");
+    let privileged = "sed 's/allowPrivilegeEscalation: false/allowPrivilegeEscalation: true/'";
+    kubernetes.refuses(&format!("{TEMPLATE} | {privileged} | {APPLY}"), "would violate PodSecurity");
+
+    let one = Variant::accepted(kubernetes, "--set replicas=1").node(1);
+    assert_eq!((one.peers.len(), one.shards, one.raft.is_some()), (1, Some(1), true));
+
+    let three = Variant::accepted(kubernetes, "");
+    assert_eq!((three.node(3).node_id.0, three.node(3).peers.len()), (3, 3));
+    assert_eq!(three.get("PodDisruptionBudget", "chronik")["spec"]["maxUnavailable"], 1);
+
+    let monitored = "--set podMonitor.enabled=true,podMonitor.credentialsSecret=prometheus";
+    let secured = Variant::accepted(kubernetes, &format!("{SECURED} {monitored} -f external.yaml"));
+    let node = secured.node(2);
+    assert_eq!(node.listeners.keys().collect::<Vec<_>>(), ["CLIENTS", "EXTERNAL"]);
+    assert!(node.listeners.keys().all(|name| node.security.listeners[name].protocol.has_sasl()));
+    assert_eq!(node.listeners["EXTERNAL"].advertise.host, "node2.kafka.example.com");
+    let endpoint = &secured.get("PodMonitor", "chronik")["spec"]["podMetricsEndpoints"][0];
+    assert_eq!([&endpoint["port"], &endpoint["scheme"]], ["admin", "https"]);
+
+    let node_ports = external(&[30_001, 30_002, 30_003]);
+    let flags = format!("{node_ports} --set external.type=NodePort,external.allowInsecure=true");
+    let exposed = Variant::accepted(kubernetes, &flags);
+    assert_eq!(exposed.get("Service", "chronik-3-external")["spec"]["ports"][0]["nodePort"], 30_003);
+    assert_eq!(exposed.node(3).listeners["EXTERNAL"].advertise.port, 30_003);
+
+    let options = Variant::accepted(kubernetes, "-f options.yaml");
+    let node = options.node(5);
+    assert_eq!((node.shards, node.rack.as_deref(), node.store.is_some()), (Some(8), Some("a"), true));
+    assert_eq!(node.kafka["log.retention.ms"], "604800000");
+    assert_eq!(options.pod()["securityContext"]["seccompProfile"]["localhostProfile"], "chronik.json");
+
+    let flags = format!("{SECURED} --set console.enabled=true,console.service=true,console.readOnly=true");
+    let console = Variant::accepted(kubernetes, &flags);
+    assert_eq!(text(&console.get("Service", "chronik-console")["spec"]["sessionAffinity"]), "ClientIP");
+}
+
+/// Returns the page's shell block that contains `part`.
+fn block(part: &str) -> Vec<String> {
+    let found = Page::at(PAGE).commands().into_iter().find(|block| block.concat().contains(part));
+    found.unwrap_or_else(|| panic!("{PAGE} has no command with {part}"))
+}
+
+/// Runs a command as the page shows it. `pods` takes the kubelet's part in `helm` and `kubectl exec`.
+fn follow(kubernetes: &Kubernetes, pods: &mut Pods, line: &str) -> String {
+    let Some((kubectl, inside)) = line.split_once(" -- ") else {
+        let printed = kubernetes.run(line);
+        if line.starts_with("helm ") {
+            pods.sync();
+        }
+        return printed;
+    };
+    let (inside, input) = inside.split_once(" < ").map_or((inside, None), |(rest, file)| (rest, Some(file)));
+    let (pod, words) = (kubectl.rsplit(' ').next().expect("the line names a pod"), words(inside));
+    let exec = || {
+        let mut command = pods.exec(pod, &words.iter().map(String::as_str).collect::<Vec<_>>());
+        let input = input.map(|file| File::open(kubernetes.path().join(file)).expect("the file exists"));
+        command.stdin(input.map_or_else(Stdio::null, Stdio::from));
+        command
+    };
+    if inside.contains("cluster health") {
+        // If the cluster stays unhealthy, the run below fails with the reason.
+        soon(HEALTH_TIMEOUT, || exec().output().expect("runc starts").status.success());
+    }
+    run(line, &mut exec())
+}
+
+fn a_cluster_grows_and_shrinks(kubernetes: &Kubernetes) {
+    let mut pods = Pods::new(kubernetes, "default");
+    let mut follow = |line: &str| follow(kubernetes, &mut pods, line);
+    let client = "kubectl exec chronik-2 -- chronik-server";
+    block("helm install").iter().for_each(|line| _ = follow(line));
+    kubernetes.write("records", "one\n");
+    follow(&format!("{client} topic create t --partitions 4 -b chronik.default.svc.cluster.local:9092"));
+    follow(&format!("{client} produce t < records"));
+
+    block("cluster add").iter().for_each(|line| _ = follow(line));
+    assert!(follow(&format!("{client} cluster status")).contains("chronik-4.chronik-nodes"));
+    let upgrade = "helm upgrade chronik core/deploy/chart --reuse-values";
+    kubernetes.refuses(&format!("{upgrade} --set replicas=3"), "would delete the pod of node 4");
+    kubernetes.refuses(&format!("{upgrade} {SECURED}"), "security.enabled cannot change");
+
+    block("cluster drain").iter().for_each(|line| _ = follow(line));
+    assert_eq!(follow(&format!("{client} cluster health")), "healthy\n");
+    assert!(!follow(&format!("{client} cluster status")).contains("chronik-4"));
+    assert_eq!(follow(&format!("{client} consume t --from beginning --until-end")), "one\n");
+    pods.stop();
+}
+
+fn a_secured_cluster_grows_and_has_external_addresses(kubernetes: &Kubernetes) {
+    let mut pods = Pods::new(kubernetes, "kafka");
+    let mut follow = |line: &str| follow(kubernetes, &mut pods, line);
+    for line in block("security init") {
+        let flags = if line.starts_with("helm ") { external(&[9094; 3]) } else { String::new() };
+        follow(format!("{line} {flags}").trim_end());
+    }
+    let admin = |command: &str| {
+        format!(
+            "kubectl exec chronik-1 -- chronik-server {command} --command-config /dev/stdin < \
+             secured/admin.properties"
+        )
+    };
+    // The first three nodes still run with a peer list that lacks the fourth.
+    let four = external(&[9094; 4]);
+    follow(&format!(
+        "helm upgrade chronik core/deploy/chart -n kafka --reuse-values --set replicas=4 {four}"
+    ));
+    follow(&admin("cluster add 4"));
+    let outside = "-b node2.kafka.example.com:9094";
+    assert_eq!(follow(&admin(&format!("cluster health {outside}"))), "healthy\n");
+    assert!(follow(&admin(&format!("cluster status {outside}"))).contains("node4.kafka.example.com:9094"));
+    pods.stop();
+}
