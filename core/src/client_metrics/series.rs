@@ -16,7 +16,7 @@ use super::otlp::{
     AnyValue, CUMULATIVE, KeyValue, Metric, MetricsData, NumberDataPoint, ResourceMetrics, ScopeMetrics,
 };
 
-/// Maximum number of series of one client. A Java consumer has about 200, and 6 more for each partition.
+/// Maximum number of series of one client. A Java consumer has about 130, and 7 more for each partition.
 pub(super) const CLIENT_SERIES_MAX: usize = 1_000;
 /// Maximum size of the lines of one client, in bytes, so that a few clients cannot fill the node's store.
 pub(super) const CLIENT_BYTES_MAX: usize = 512 << 10;
