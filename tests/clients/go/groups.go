@@ -127,8 +127,11 @@ func rebalance(ctx context.Context, bootstrap, topic, group string, options ...k
 	first.leave()
 }
 
+// The session of a static member must outlast the restart of a node, for which the admin client may have to wait.
+const staticSession = 50 * time.Second
+
 func static(ctx context.Context, bootstrap, topic, group string, admin *kadm.Client, options ...kgo.Opt) {
-	options = append(options, kgo.InstanceID("one"))
+	options = append(options, kgo.InstanceID("one"), kgo.SessionTimeout(staticSession))
 	for range 2 {
 		one := join(ctx, bootstrap, topic, group, options...)
 		eventually("a static member joins", func() bool { return one.partitions() == 4 })

@@ -175,6 +175,7 @@ func saramaStatic(ctx context.Context, bootstrap, topic string, admin sarama.Clu
 	group := unique("sarama-static")
 	config := saramaGroupConfig(sarama.DefaultVersion, sarama.NewBalanceStrategyRange())
 	config.Consumer.Group.InstanceId = "one"
+	config.Consumer.Group.Session.Timeout = staticSession
 	for range 2 {
 		one := saramaJoin(ctx, bootstrap, topic, group, config)
 		eventually("a static member joins", func() bool { return one.partitions() == 4 })
