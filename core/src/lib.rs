@@ -38,10 +38,13 @@
 //!    [`store_command`]: the commands that read the object store. [`mirror_command`]: the `mirror` commands.
 //!    [`config_command`]: `config import`.
 //! 2. [`node`]: startup, recovery, shutdown.
-//! 3. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
-//!    `dispatch.rs`. `admin`: the HTTP endpoint. [`security`]: authentication and authorization.
-//! 4. `mirror`: the threads that copy topics from other clusters. `client_metrics`: the metrics that clients push.
-//! 5. `runtime`: the I/O around a running shard.
+//! 3. `web`: the web console.
+//! 4. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
+//!    `dispatch.rs`. `admin`: the HTTP endpoint for metrics and health.
+//! 5. [`security`]: authentication and authorization. `mirror`: the threads that copy topics from other clusters.
+//!    `http`: the server behind `web` and `admin`. `activity`: the samples behind the console's charts.
+//!    `client_metrics`: the metrics that clients push.
+//! 6. `runtime`: the I/O around a running shard.
 //!
 //! # Re-exported crates
 //! - [`shard`]: the pure state machine of a shard, and its metrics.
@@ -59,18 +62,21 @@
 //!   another shard or node.
 //! - Every queue, wait list and buffer has a named bound.
 
+pub(crate) mod activity;
 pub(crate) mod admin;
 pub mod cli;
 pub(crate) mod client_metrics;
 pub mod cluster_command;
 pub mod config_command;
 pub(crate) mod handlers;
+pub(crate) mod http;
 pub(crate) mod mirror;
 pub mod mirror_command;
 pub mod node;
 pub(crate) mod runtime;
 pub mod security;
 pub mod store_command;
+pub(crate) mod web;
 
 pub use chronik_core_cli::console;
 pub use chronik_core_cli::security_command;

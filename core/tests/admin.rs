@@ -490,19 +490,17 @@ fn bad_http_is_refused_and_slow_clients_block_no_other() {
         stream.write_all(b"GET /metr").unwrap();
         stream
     };
-    let slow: Vec<TcpStream> = (0..24).map(half).collect();
-    let begun = Instant::now();
-    assert_eq!(node.get("/health/live").0, 200);
-    assert!(begun.elapsed() < Duration::from_secs(4), "slow clients must not delay other requests");
-    let mut more: Vec<TcpStream> = (0..8).map(half).collect();
-    // An earlier request may have released its connection slot only after these connections arrived, so a
-    // slot may still be free.
-    while node.get("/health/live").0 != 503 {
-        assert!(more.len() < 14, "the number of concurrent connections must be limited");
-        more.push(half(0));
+    // More slow clients than the endpoint has connections for.
+    let slow: Vec<TcpStream> = (0..600).map(half).collect();
+    assert_eq!(node.get("/health/live").0, 200, "slow clients must not lock out other requests");
+    drop(slow);
+    let mut together: Vec<TcpStream> = (0..200).map(|_| TcpStream::connect(admin).unwrap()).collect();
+    together.iter_mut().for_each(|client| client.write_all(b"GET /v1/cluster HTTP/1.1\r\n\r\n").unwrap());
+    for mut client in together {
+        let mut response = String::new();
+        client.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200 "), "all simultaneous clients must be served: {response}");
     }
-    drop((slow, more));
-    until(|| node.get("/health/live").0 == 200);
     let _held = TcpStream::connect(admin).unwrap();
     let begun = Instant::now();
     assert!(node.stop().success());

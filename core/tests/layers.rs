@@ -9,8 +9,9 @@ const LAYERS: &[&[&str]] = &[
     &["cli"],
     &["cluster_command"],
     &["node", "store_command", "mirror_command", "config_command"],
+    &["web"],
     &["handlers", "admin"],
-    &["security", "mirror", "client_metrics"],
+    &["security", "mirror", "http", "activity", "client_metrics"],
     &["runtime"],
     // Re-exported crates, which cannot import this one.
     &["console", "security_command", "shard", "metadata", "config", "coordinator", "metrics"],

@@ -106,7 +106,8 @@ impl StoreView {
         Ok(view)
     }
 
-    fn add(&mut self, node: i32, response: &DescribeLogDirsResponse) {
+    /// Adds the response of one node.
+    pub fn add(&mut self, node: i32, response: &DescribeLogDirsResponse) {
         let field = |fields: &BTreeMap<i32, Bytes>| fields.get(&tags::STORE).cloned();
         let store = response.results.iter().find_map(|directory| field(&directory.unknown_tagged_fields));
         self.nodes.insert(node, store.and_then(|json| serde_json::from_slice(&json).ok()));

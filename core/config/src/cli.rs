@@ -248,6 +248,19 @@ pub struct StartArgs {
     /// Address of the admin endpoint (metrics, health).
     #[arg(long, value_name = "ADDR")]
     pub admin: Option<String>,
+    /// Address of the web console, or `off`. Default: 127.0.0.1:9680 for a node without a node file, addresses or
+    /// security settings; otherwise off.
+    #[arg(long, value_name = "ADDR")]
+    pub console: Option<String>,
+    /// Make the web console reject all changes.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub console_read_only: Option<String>,
+    /// Further host names by which browsers may address the web console, separated by commas.
+    #[arg(long, value_name = "NAMES")]
+    pub console_hosts: Option<String>,
+    /// Let the web console listen on an address other than loopback without TLS and enforced ACLs.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub console_allow_insecure: Option<String>,
     /// Number of shards (threads that serve partitions). Default: one per core within the cgroup's CPU quota,
     /// but only 1 on two cores. With an existing data directory, the default is the number that the directory
     /// already has.
@@ -335,6 +348,9 @@ pub struct StartArgs {
     /// Serve the admin endpoint over HTTPS.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     pub tls_admin: Option<String>,
+    /// Serve the web console over HTTPS.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub tls_console: Option<String>,
     /// Enable ACLs, and make these users (separated by semicolons) super users, who may perform every
     /// operation.
     #[arg(long, value_name = "USERS")]
@@ -428,6 +444,10 @@ settings! {
     "bind.kafka" "--kafka" "CHRONIK_KAFKA" kafka;
     "bind.raft" "--raft" "CHRONIK_RAFT" raft;
     "bind.admin" "--admin" "CHRONIK_ADMIN" admin;
+    "bind.console" "--console" "CHRONIK_CONSOLE" console;
+    "console.read_only" "--console-read-only" "CHRONIK_CONSOLE_READ_ONLY" console_read_only;
+    "console.hosts" "--console-hosts" "CHRONIK_CONSOLE_HOSTS" console_hosts;
+    "console.allow_insecure" "--console-allow-insecure" "CHRONIK_CONSOLE_ALLOW_INSECURE" console_allow_insecure;
     "advertise.kafka" "--advertise" "CHRONIK_ADVERTISE" advertise;
     "advertise.raft" "--advertise-raft" "CHRONIK_ADVERTISE_RAFT" advertise_raft;
     "tls.certificate" "--tls-certificate" "CHRONIK_TLS_CERTIFICATE" tls_certificate;
@@ -438,6 +458,7 @@ settings! {
     "tls.links" "--tls-links" "CHRONIK_TLS_LINKS" tls_links;
     "tls.joining" "--tls-joining" "CHRONIK_TLS_JOINING" tls_joining;
     "tls.admin" "--tls-admin" "CHRONIK_TLS_ADMIN" tls_admin;
+    "tls.console" "--tls-console" "CHRONIK_TLS_CONSOLE" tls_console;
     "authorization.super_users" "--super-users" "CHRONIK_SUPER_USERS" super_users;
     "authorization.allow_everyone_if_no_acl_found" "--allow-everyone-if-no-acl-found" "CHRONIK_ALLOW_EVERYONE_IF_NO_ACL_FOUND" allow_everyone_if_no_acl_found;
     "authorization.enforce" "--enforce-acls" "CHRONIK_ENFORCE_ACLS" enforce_acls;

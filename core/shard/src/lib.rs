@@ -227,6 +227,10 @@ impl Shard {
             Request::MirrorPositions(queries) => {
                 self.clients.mirror_positions(&mut self.context, call, &queries)
             }
+            Request::Activity => {
+                let reply = Reply::Activity(Box::new(self.totals()), self.busiest());
+                self.context.reply(call, reply);
+            }
             Request::Sizes => self.clients.sizes(&mut self.context, call),
             Request::Group { partition, request } => {
                 self.group_request(call, partition, request);

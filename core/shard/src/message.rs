@@ -274,6 +274,8 @@ pub enum Request {
     Sizes,
     /// The objects in tiered storage of each partition that the shard leads.
     Objects,
+    /// Requests the shard's totals and its busiest partitions.
+    Activity,
     /// A group request, to the coordinator of this `__consumer_offsets` partition.
     Group {
         /// The Raft group of the offsets partition.
@@ -344,6 +346,8 @@ pub enum Reply {
     Sizes(Vec<PartitionSize>),
     /// The reply to [`Request::Objects`], with the shard's figures.
     Objects(Vec<crate::PartitionObjects>, Option<Box<crate::TieringFigures>>),
+    /// The reply to [`Request::Activity`]. Each partition has its bytes per second in and out.
+    Activity(Box<crate::report::Totals>, Vec<(crate::partition::PartitionName, [u64; 2])>),
     /// A group coordinator's response.
     Group(Box<GroupResponse>),
     /// The responses of all group coordinators of the shard.

@@ -18,6 +18,9 @@ use super::Shard;
 use super::shares::ShareFigures;
 use crate::partition::{Partition, PartitionName};
 
+/// Number of partitions in a list of the busiest ones.
+pub const BUSIEST_MAX: usize = 10;
+
 /// The admin endpoint's request for a shard report.
 #[derive(Debug)]
 pub struct Inquiry {
@@ -300,7 +303,18 @@ impl Shard {
         }
     }
 
-    fn totals(&self) -> Totals {
+    /// Returns the partitions with the most client traffic, with their bytes per second in and out.
+    pub(crate) fn busiest(&self) -> Vec<(PartitionName, [u64; 2])> {
+        let rates = |one: &Partition| {
+            [one.traffic_in, one.traffic_out].map(|traffic| traffic.per_second(self.context.now.mono_ms))
+        };
+        let all = self.context.partitions.values().map(|partition| (&partition.name, rates(partition)));
+        let mut busy: Vec<_> = all.filter(|(_, rates)| *rates != [0, 0]).collect();
+        busy.sort_unstable_by_key(|(_, [bytes_in, bytes_out])| std::cmp::Reverse(bytes_in + bytes_out));
+        busy.into_iter().take(BUSIEST_MAX).map(|(name, rates)| (name.clone(), rates)).collect()
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
         let requests = self.clients.counts();
         let mut totals = Totals {
             offline: self.context.damaged.len(),

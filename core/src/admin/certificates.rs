@@ -10,7 +10,7 @@ use super::protection::Protection;
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Certificate {
-    /// Where the certificate is used: `listener NAME`, `links` (peer connections) or `admin`.
+    /// Where the certificate is used: `listener NAME`, `links` (peer connections), `admin` or `console`.
     pub(super) place: String,
     /// Expiry time, in seconds since 1970.
     pub(super) expires_at_s: i64,
@@ -24,9 +24,11 @@ pub(super) fn in_use(protection: &Protection) -> Vec<Certificate> {
         Some(certificate(format!("listener {name}"), gate.identity.as_ref()?.load().expires_at_s))
     });
     let links = protection.links.iter().map(|links| certificate("links".into(), links.load().expires_at_s));
-    let admin = protection.identity.iter();
-    let admin = admin.map(|identity| certificate("admin".into(), identity.load().expires_at_s));
-    listeners.chain(links).chain(admin).collect()
+    let http = [("admin", &protection.identity), ("console", &protection.console)].into_iter();
+    let http = http.filter_map(|(place, identity)| {
+        Some(certificate(place.into(), identity.as_ref()?.load().expires_at_s))
+    });
+    listeners.chain(links).chain(http).collect()
 }
 
 /// Returns one warning per certificate that expires soon, even if it is used in several places.

@@ -7,10 +7,11 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hyper::header::{AUTHORIZATION, HeaderMap};
 
 /// The credentials to verify.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum Credentials {
+pub(crate) enum Credentials {
     /// `Basic`: user name and password, in the format of SASL/PLAIN.
     Password(Vec<u8>),
     /// `Bearer`: a signed token.
@@ -24,28 +25,29 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Extracts the credentials from a request head. If there are several headers, the first is used.
-    pub(super) fn of(head: &[u8]) -> Option<Self> {
-        let lines = head.split(|byte| *byte == b'\n').skip(1);
-        let value = lines.filter_map(|line| std::str::from_utf8(line).ok()).find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case("authorization").then(|| value.trim())
-        })?;
+    /// Creates the credentials for a user name and a password.
+    pub(crate) fn password(user: &[u8], password: &[u8]) -> Self {
+        Self::Password([b"\0", user, b"\0", password].concat())
+    }
+
+    /// Extracts the credentials from a request's headers. If there are several, the first is used.
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+        let value = std::str::from_utf8(headers.get(AUTHORIZATION)?.as_bytes()).ok()?.trim();
         let (scheme, value) = value.split_once(' ')?;
         match scheme.to_ascii_lowercase().as_str() {
             // A malformed value is treated as a wrong password: no user has an empty password.
-            "basic" => Some(Self::Password(plain(value.trim()).unwrap_or_default())),
+            "basic" => Some(basic(value.trim()).unwrap_or(Self::Password(Vec::new()))),
             "bearer" => Some(Self::Token(value.trim().to_owned())),
             _ => None,
         }
     }
 }
 
-/// Converts base64 `user:password` to `NUL user NUL password`.
-fn plain(value: &str) -> Option<Vec<u8>> {
+/// Decodes base64 `user:password`.
+fn basic(value: &str) -> Option<Credentials> {
     let pair = STANDARD.decode(value).ok()?;
     let colon = pair.iter().position(|byte| *byte == b':')?;
-    Some([b"\0", &pair[..colon], b"\0", &pair[colon + 1..]].concat())
+    Some(Credentials::password(&pair[..colon], &pair[colon + 1..]))
 }
 
 #[cfg(test)]
@@ -53,7 +55,8 @@ mod tests {
     use super::*;
 
     fn of(header: &str) -> Option<Credentials> {
-        Credentials::of(format!("GET / HTTP/1.1\r\nHost: x\r\n{header}\r\n\r\n").as_bytes())
+        let (name, value) = header.split_once(':').unwrap();
+        Credentials::of(&HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())]))
     }
 
     #[test]
@@ -71,11 +74,6 @@ mod tests {
         {
             assert_eq!(of(none), None, "{none}");
         }
-        assert_eq!(
-            Credentials::of(b"Authorization: Basic YTpi\r\n\r\n"),
-            None,
-            "the request line must not be parsed as a header"
-        );
     }
 
     #[test]

@@ -17,7 +17,7 @@
 //! It requests a shard's internal values through the shard's mailbox (inspect.rs) with a deadline, so a hung
 //! shard cannot hang the endpoint.
 //!
-//! Reading order: `http.rs` (the server; its connections are in `channel.rs`), this file (routing),
+//! Reading order: this file (routing; the server is `crate::http`), `request.rs`,
 //! `protection.rs`, `inspect.rs`, `lag.rs`, then one file per response. The `cluster` commands discover the
 //! endpoint through `signpost.rs`.
 //!
@@ -25,13 +25,11 @@
 //! available from before recovery until the end of a clean shutdown.
 
 pub mod certificates;
-mod channel;
 mod client_metrics;
 mod cluster;
 mod collector;
 mod credentials;
 mod health;
-mod http;
 mod inspect;
 mod lag;
 mod mirrors;
@@ -59,10 +57,11 @@ use chronik_net::rt::mailbox::Sender;
 use chronik_wal::types::NodeId;
 use rustls::ServerConfig;
 
-use self::http::{Server, Site, Visitor};
+pub(crate) use self::credentials::Credentials;
 pub use self::protection::Protection;
 use self::request::{Get, Response};
 use crate::client_metrics::ClientMetrics;
+use crate::http::{self, Limits, Server, Site, Visitor};
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::mirror::Mirrors;
@@ -74,6 +73,9 @@ const HEAD_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of a request head when authentication is on, in bytes. The limit is higher because a bearer
 /// token that lists many groups is long.
 const HEAD_WITH_TOKEN_BYTES_MAX: usize = 128 << 10;
+
+/// Maximum number of requests that are handled at once. Further ones wait.
+const WORKERS_MAX: usize = 32;
 
 /// The parts of a running node that the endpoint reads.
 #[derive(Debug)]
@@ -144,19 +146,24 @@ impl State {
 
 impl Site for State {
     fn tls(&self) -> Option<Arc<ServerConfig>> {
-        self.protection.identity.as_ref().map(|identity| identity.load().config.clone())
+        self.protection.tls()
     }
 
     fn handshake_finished(&self, succeeded: bool) {
         self.protection.security.audit.counts.admin.count(succeeded);
     }
 
-    fn head_bytes_max(&self) -> usize {
-        if self.protection.is_on() { HEAD_WITH_TOKEN_BYTES_MAX } else { HEAD_BYTES_MAX }
+    fn limits(&self) -> Limits {
+        let head_bytes = if self.protection.is_on() { HEAD_WITH_TOKEN_BYTES_MAX } else { HEAD_BYTES_MAX };
+        Limits { head_bytes, body_bytes: 0, workers: WORKERS_MAX, keeps_alive: false, niceness: 0 }
     }
 
-    fn answer(&self, get: &Get, visitor: &Visitor) -> Response {
-        answer(self, get, visitor)
+    fn respond(&self, request: &http::Request, visitor: &Visitor) -> http::Response {
+        Get::of(request).map_or_else(|refusal| refusal, |get| answer(self, &get, visitor)).into()
+    }
+
+    fn reject(&self, status: u16, reason: &str) -> http::Response {
+        Response::error(status, reason).into()
     }
 }
 
@@ -173,7 +180,7 @@ impl AdminEndpoint {
     /// liveness check gets 503.
     ///
     /// # Errors
-    /// If the thread or its eventfd cannot be created.
+    /// If the thread or its event loop cannot be created.
     pub fn start(listener: BoundListener, protection: Protection) -> io::Result<Self> {
         let address = listener.address();
         if protection.takes_plain_passwords() && !address.ip().is_loopback() {

@@ -7,7 +7,7 @@
 //! HTTPS                           needs a certificate, password or bearer token, and DESCRIBE if ACLs are on
 //! ```
 //! Runs on the endpoint's threads. Passwords and ACLs are those of the Kafka listeners (`security/`), taken
-//! from this node's latest metadata.
+//! from this node's latest metadata. The console verifies credentials with an instance of its own.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,8 +21,8 @@ use chronik_security::sasl::{Exchange, Login, Mechanism, PasswordCheck, Refusal,
 use chronik_security::tls::{LinkIdentity, MappingRules, ServerIdentity, expires_at_s, principal};
 
 use super::credentials::Credentials;
-use super::http::Visitor;
 use super::request::{Get, Response};
+use crate::http::Visitor;
 use crate::metadata::security::SecurityState;
 use crate::security::NodeSecurity;
 use crate::security::access::Access;
@@ -45,6 +45,10 @@ pub struct Protection {
     pub(super) identity: Option<Arc<ArcSwap<ServerIdentity>>>,
     /// The TLS identity that the node presents on peer connections.
     pub(super) links: Option<Arc<ArcSwap<LinkIdentity>>>,
+    /// The certificate of the console, whose expiry the admin endpoint reports.
+    pub(super) console: Option<Arc<ArcSwap<ServerIdentity>>>,
+    /// The name of the port in the audit log; `None` for the admin endpoint.
+    name: Option<&'static str>,
     /// Lock that allows only one password verification at a time. A verification takes milliseconds of CPU
     /// time away from the shards.
     check: Mutex<()>,
@@ -68,6 +72,27 @@ impl Protection {
         Self { security, identity, links, ..Self::default() }
     }
 
+    /// Returns these settings together with those of the console, which uses HTTPS if `identity` is set.
+    pub(crate) fn with_console(self, identity: Option<Arc<ArcSwap<ServerIdentity>>>) -> (Self, Self) {
+        let console =
+            Self { name: Some("console"), ..Self::new(self.security.clone(), identity.clone(), None) };
+        (Self { console: identity, ..self }, console)
+    }
+
+    /// Returns the TLS configuration for a new connection, or `None` for plain HTTP.
+    pub(crate) fn tls(&self) -> Option<Arc<rustls::ServerConfig>> {
+        self.identity.as_ref().map(|identity| identity.load().config.clone())
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        self.identity.is_some()
+    }
+
+    /// Whether the node can verify OAuth bearer tokens.
+    pub(crate) fn takes_tokens(&self) -> bool {
+        self.security.bearer.is_some()
+    }
+
     /// Whether authentication is on.
     pub(super) fn is_on(&self) -> bool {
         self.identity.is_some() || self.security.authorization.is_some()
@@ -87,7 +112,10 @@ impl Protection {
             return Ok(());
         }
         let known = match (get.credentials(), &visitor.certificates) {
-            (Some(credentials), _) => Some(self.log_in(credentials, visitor.address, state)?),
+            (Some(credentials), _) => {
+                let rejected = || Response::error(401, "invalid password or token, or unknown user");
+                Some(self.log_in(credentials, visitor.address, state).ok_or_else(rejected)?)
+            }
             (None, Some(_)) => Self::certified(visitor),
             (None, None) => None,
         };
@@ -124,12 +152,23 @@ impl Protection {
         Some(Identity::of_certificate(principal, None))
     }
 
-    fn log_in(
+    /// Returns the identity of the client certificate, unless a Kafka listener would give that certificate another
+    /// name. The ACLs for that name would not apply to the certificate's subject.
+    pub(crate) fn certified_as_for_kafka(&self, visitor: &Visitor) -> Option<Arc<Identity>> {
+        let (identity, chain) = (Self::certified(visitor)?, visitor.certificates.as_deref());
+        let mut gates = self.security.gates.values().filter(|gate| !gate.protocol.has_sasl());
+        gates
+            .all(|gate| principal(chain, &gate.mapping).as_ref() == Some(&identity.principal))
+            .then_some(identity)
+    }
+
+    /// Verifies credentials. A failure is logged and delayed.
+    pub(crate) fn log_in(
         &self,
         credentials: &Credentials,
         from: IpAddr,
         state: &SecurityState,
-    ) -> Result<Arc<Identity>, Response> {
+    ) -> Option<Arc<Identity>> {
         let came = Instant::now();
         let audit = &self.security.audit;
         let (mechanism, found) = match credentials {
@@ -138,11 +177,11 @@ impl Protection {
         };
         audit.counts.http_logins.count(found.is_ok());
         match found {
-            Ok(login) => Ok(Identity::of_login(&login, mechanism, None)),
+            Ok(login) => Some(Identity::of_login(&login, mechanism, login.expires_at_ms)),
             Err(why) => {
-                audit.failed_login(from, NAME, &why);
+                audit.failed_login(from, self.name.unwrap_or(NAME), &why);
                 thread::sleep(FAILURE_DELAY.saturating_sub(came.elapsed()));
-                Err(Response::error(401, "invalid password or token, or unknown user"))
+                None
             }
         }
     }

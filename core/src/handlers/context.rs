@@ -17,6 +17,7 @@ use super::authorization::topic_rights::TopicPermissionCache;
 use super::data::fetch_session::{MovedSession, PartitionKey, SessionCache, TopicKey};
 use super::groups::modern::sessions::{ShareSessions, UsedSessions};
 use super::telemetry::Telemetry;
+use crate::activity::History;
 use crate::client_metrics::instance::Instance;
 use crate::metadata::names::is_internal;
 use crate::metadata::snapshot::{Snapshot, TopicView};
@@ -65,6 +66,8 @@ pub struct HandlerContext {
     pub store: Option<chronik_wal_remote::StoreSettings>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The node's recent activity.
+    pub history: Arc<History>,
     /// The node's client metrics.
     pub telemetry: Telemetry,
 }

@@ -287,7 +287,7 @@ async fn answer(
         Request::ListOffsets(request) => offsets::list(context, version, request).await,
         Request::OffsetForLeaderEpoch(request) => offsets::epoch_ends(context, request).await,
         Request::DeleteRecords(request) => offsets::delete_records(context, request).await,
-        Request::DescribeLogDirs(request) => log_dirs::describe(context, version, request).await,
+        Request::DescribeLogDirs(request) => log_dirs::describe(context, access, version, request).await,
         Request::UnregisterController(request) => {
             metadata_changes::unregister_controller(&context, &request).await
         }

@@ -22,6 +22,7 @@ pub mod dispatch;
 pub mod gather;
 pub mod groups;
 pub mod meter;
+pub mod relay;
 pub mod service;
 pub mod software;
 pub mod telemetry;

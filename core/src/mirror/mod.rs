@@ -25,6 +25,7 @@ pub(crate) mod status;
 mod sync;
 mod topics;
 mod verify;
+pub(crate) mod view;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_net::codec::messages::DescribeAclsResponse;
 use chronik_net::codec::messages::create_acls_request::AclCreation;
-use chronik_net::codec::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_net_client::error::said;
+use chronik_net_client::requests::all_acls;
 use chronik_security::acl::{Binding, Permission};
 
 use super::Source;
@@ -33,9 +34,6 @@ pub(super) const COPIED_CONFIGS: [&str; 8] = [
 
 /// Maximum number of topics in one change.
 const TOPICS_PER_CHANGE: usize = 100;
-
-/// Kafka's code for "any" in ACL filters.
-const ANY: i8 = 1;
 
 /// The result of a search.
 #[derive(Default)]
@@ -176,15 +174,7 @@ pub(super) struct SourceAcls {
 /// Reads the source's ACLs. Fails if a DENY rule cannot be stored here, because the other rules alone would
 /// allow too much.
 pub(super) fn read_acls(client: &mut SourceClient) -> Result<SourceAcls, String> {
-    let request = DescribeAclsRequest::default()
-        .with_resource_type_filter(ANY)
-        .with_resource_name_filter(None)
-        .with_pattern_type_filter(ANY)
-        .with_principal_filter(None)
-        .with_host_filter(None)
-        .with_operation(ANY)
-        .with_permission_type(ANY);
-    let response: DescribeAclsResponse = client.ask_any(ApiKey::DescribeAcls, &request)?;
+    let response: DescribeAclsResponse = client.ask_any(ApiKey::DescribeAcls, &all_acls())?;
     if !matches!(ErrorCode::from_wire(response.error_code), ErrorCode::None | ErrorCode::SecurityDisabled) {
         return Err(format!("DescribeAcls fails with {}", said(response.error_code, None)));
     }

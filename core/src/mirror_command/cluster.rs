@@ -1,6 +1,6 @@
 //! The requests of the `mirror` commands, and the merged status of all nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,10 +17,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::args::MirrorArgs;
 use crate::metadata::controller::mirrors::MirrorRequest;
-use crate::metadata::mirror::{Link, Phase};
 use crate::mirror::jobs::{JobRequest, JobState};
 use crate::mirror::local::carrying;
-use crate::mirror::status::{NodeStatus, PartitionStatus, SourceStatus, TopicStatus};
+use crate::mirror::status::TopicStatus;
+pub(super) use crate::mirror::view::View;
 
 /// This cluster, and the time by which the command must end.
 pub(super) struct Cluster {
@@ -28,41 +28,7 @@ pub(super) struct Cluster {
     pub(super) deadline: Deadline,
 }
 
-/// The mirrors of the whole cluster.
-#[derive(Debug, Default)]
-pub(super) struct View {
-    /// The sources in the node file of each node that has responded.
-    pub(super) nodes: BTreeMap<i32, BTreeMap<String, SourceStatus>>,
-    /// The states in which the nodes see the topics. They differ briefly after a change.
-    pub(super) phases: BTreeSet<(String, Phase)>,
-    pub(super) links: BTreeMap<String, Link>,
-    /// The topics as the node with the newest metadata sees them, with the partitions of all nodes.
-    pub(super) topics: BTreeMap<String, TopicStatus>,
-}
-
 impl View {
-    pub(super) fn merge(statuses: BTreeMap<i32, NodeStatus>) -> Self {
-        let newest = statuses.values().max_by_key(|status| status.index).cloned().unwrap_or_default();
-        let mut view = Self { links: newest.links, topics: newest.topics, ..Self::default() };
-        view.topics.values_mut().for_each(|topic| topic.partitions.clear());
-        for (node, status) in statuses {
-            view.nodes.insert(node, status.sources);
-            for (name, reported) in status.topics {
-                if let Some(topic) = view.topics.get_mut(&name).filter(|topic| topic.id == reported.id) {
-                    topic.partitions.extend(reported.partitions);
-                    view.phases.insert((name, reported.mirror.phase));
-                }
-            }
-        }
-        // A replaced leader may not know it yet. Of two reports, the one with the higher end is newer.
-        let age = |one: &PartitionStatus| one.source.map_or(u64::MAX, |source| source.age_ms);
-        for topic in view.topics.values_mut() {
-            topic.partitions.sort_by_key(|one| (one.partition, std::cmp::Reverse(one.end), age(one)));
-            topic.partitions.dedup_by_key(|one| one.partition);
-        }
-        view
-    }
-
     /// Returns the named topics, or all if no name is given.
     pub(super) fn select(&self, names: &[String]) -> Result<BTreeMap<&str, &TopicStatus>, Failure> {
         if let Some(name) = names.iter().find(|name| !self.topics.contains_key(*name)) {
@@ -73,11 +39,6 @@ impl View {
         }
         let all = self.topics.iter().map(|(name, topic)| (name.as_str(), topic));
         Ok(all.filter(|(name, _)| names.is_empty() || names.iter().any(|one| one == name)).collect())
-    }
-
-    /// Returns what each node reports about a source.
-    pub(super) fn reports<'a>(&'a self, source: &'a str) -> impl Iterator<Item = (i32, &'a SourceStatus)> {
-        self.nodes.iter().filter_map(move |(node, sources)| Some((*node, sources.get(source)?)))
     }
 
     /// Returns a message if the node file of a node lacks a source.

@@ -7,8 +7,10 @@
 //! enough for any number of partitions. Once client connections have used up their descriptors, further
 //! connections are rejected, so that disk I/O never waits for a descriptor.
 
+use crate::http;
+
 /// Descriptors that a node needs apart from its shards: standard streams, lock, listeners, signals, and the
-/// admin endpoint with its connections.
+/// admin endpoint with its least number of connections.
 const NODE: usize = 64;
 /// Descriptors per shard: three rings with their wake-up descriptors, mailboxes, the WAL, and the files that
 /// its two helper threads have open at one time.
@@ -54,6 +56,14 @@ impl Descriptors {
         let connections =
             self.connections.saturating_sub(chronik_wal_remote::CONNECTIONS_MAX).max(CONNECTIONS_MIN);
         Self { connections, ..self }
+    }
+
+    /// Takes the descriptors for further HTTP connections from those of client connections, as far as those can be
+    /// spared.
+    pub(super) fn with_http(self, has_console: bool) -> Self {
+        let wanted =
+            http::connections_max(self.limit as u64) * (1 + usize::from(has_console)) - http::CONNECTIONS_MIN;
+        Self { connections: self.connections.saturating_sub(wanted).max(CONNECTIONS_MIN), ..self }
     }
 
     /// Divides `limit` among the uses. On a node with peers, up to a quarter of the limit goes to peer

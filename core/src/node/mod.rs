@@ -42,6 +42,7 @@ use chronik_wal::write_cache::remove_cache;
 use self::opening::{ClientPorts, Notices};
 use self::shard_task::ShardTask;
 use self::start::{Opened, StartError};
+use crate::activity::History;
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
 use crate::handlers::context::Connection;
@@ -50,6 +51,7 @@ use crate::mirror::{FetchBudget, Mirrors};
 use crate::runtime::links::Notice;
 use crate::runtime::pump::{MailboxItem, Remaining};
 use crate::security::arrivals::ArrivalRates;
+use crate::web::NodeHandle;
 
 /// Maximum number of cross-shard messages in a shard's mailbox. Senders queue any excess in order.
 const MAILBOX_CAPACITY: usize = 2_048;
@@ -85,6 +87,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         listeners,
         network,
         admin,
+        console,
         signposts,
         disk,
         store,
@@ -123,6 +126,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     }
     let (ways, moved) = ways(shard_count)?;
     let (share_sessions, mirrors) = (Arc::default(), Arc::<Mirrors>::default());
+    let history = Arc::<History>::default();
     let client_metrics = Arc::default();
     let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
     let tasks = shards.into_iter().zip(inboxes).zip(moved).map(
@@ -142,6 +146,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             store: store.clone(),
             store_settings: config.store.as_ref().map(|store| store.settings.clone()),
             mirrors: mirrors.clone(),
+            history: history.clone(),
             client_metrics: Arc::clone(&client_metrics),
             uses_dsync,
             network,
@@ -213,7 +218,17 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         acceptor = Some(doors.open(&published)?);
         admin.opens();
         tracing::info!(node = config.node_id.0, shards = shard_count, listeners = ?addresses, "ready");
-        notices.until_stop(&published, &metrics)
+        // The last shard takes the console's requests, because the first one also keeps the metadata.
+        if let (Some(console), Some(shard), Some(listener)) =
+            (&console, mail.last(), config.listeners.keys().next())
+        {
+            console.opens(NodeHandle {
+                shard: shard.clone(),
+                snapshot: published.clone(),
+                listener: listener.clone(),
+            });
+        }
+        notices.until_stop(&published, &metrics, &history)
     });
     tracing::info!(
         signal = ended.as_ref().ok().copied(),
@@ -221,7 +236,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     );
     mirrors.stop();
     admin.stops();
-    drop(acceptor);
+    drop((acceptor, console));
     mail.iter().for_each(stop_shard);
     running.join();
     // The WALs hold everything at this point, so remove the write caches. A cache that was left behind would

@@ -29,6 +29,7 @@ use uuid::Uuid;
 
 use super::heap::Trimmer;
 use super::start::StartError;
+use crate::activity::{History, SAMPLE_EVERY, Sampler};
 use crate::config::server::ServerConfig;
 use crate::config::server::mirrors::reread;
 use crate::metadata::recency::Freshness;
@@ -127,14 +128,22 @@ impl Notices<'_> {
         &mut self,
         published: &ArcSwap<Snapshot>,
         metrics: &[Arc<ShardMetrics>],
+        history: &History,
     ) -> Result<StopSignal, StartError> {
-        let (mut trimmer, mut certificates_at) = (Trimmer::new(), Instant::now());
+        let (mut trimmer, mut checked_at, mut certificates_at) =
+            (Trimmer::new(), Instant::now(), Instant::now());
+        let mut sampler = Sampler::new(history, metrics, Instant::now());
         loop {
-            match self.inbox.recv_timeout(TRIM_CHECK_EVERY) {
+            match self.inbox.recv_timeout(SAMPLE_EVERY) {
                 Ok(Notice::Cluster(id)) => self.note(&id)?,
                 Ok(Notice::Reload) => self.reload(),
                 Ok(Notice::Stop(name)) => return Ok(name),
                 Err(RecvTimeoutError::Timeout) => {
+                    sampler.sample(Instant::now());
+                    if checked_at.elapsed() < TRIM_CHECK_EVERY {
+                        continue;
+                    }
+                    checked_at = Instant::now();
                     let connections = metrics.iter().map(|shard| shard.connections.get()).sum();
                     let partitions =
                         published.load().topics.values().map(|topic| topic.partitions.len() as u64).sum();

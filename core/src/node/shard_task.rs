@@ -23,6 +23,7 @@ use chronik_wal_remote::{Store, StoreSettings};
 use super::data::ShardStart;
 use super::memory::MemoryBudget;
 use super::outdated::{self, Outdated};
+use crate::activity::History;
 use crate::client_metrics::ClientMetrics;
 use crate::config::broker::BrokerConfig;
 use crate::handlers::context::{Connection, HandlerContext};
@@ -87,6 +88,8 @@ pub struct ShardTask {
     pub store_settings: Option<StoreSettings>,
     /// The node's mirror threads.
     pub mirrors: Arc<Mirrors>,
+    /// The node's recent activity.
+    pub history: Arc<History>,
     /// The metrics that clients push to the node.
     pub client_metrics: Arc<ClientMetrics>,
     /// Whether WAL writes use `RWF_DSYNC` instead of a sync.
@@ -128,6 +131,7 @@ impl ShardTask {
             store,
             store_settings,
             mirrors,
+            history,
             client_metrics,
             uses_dsync,
             network,
@@ -168,9 +172,11 @@ impl ShardTask {
             password_thread,
             store: store_settings,
             mirrors,
+            history,
             telemetry: Telemetry::new(client_metrics),
             data_dir: seed.data_dir.clone(),
         });
+        peers.serve_relayed(crate::handlers::relay::server(&context));
         let bounds = connection_config(config, seed.shard_count, &memory);
         let connections = Connections::budgeted(Rc::new(BrokerService(context)), bounds, ways, responses);
         let stop = Rc::new(Wake::new());

@@ -54,6 +54,7 @@ use crate::security::NodeSecurity;
 use crate::security::keepers::{CertificateReloaders, SecurityError};
 use crate::shard::open::OpenError;
 use crate::shard::{ShardLimits, TieringLimits};
+use crate::web::Console;
 
 /// Name of the peer port in messages.
 const RAFT_LISTENER: &str = "raft";
@@ -66,6 +67,9 @@ const CORES_PER_STORE_THREAD: usize = 4;
 
 /// The name of the admin port in messages.
 const ADMIN_LISTENER: &str = "admin";
+
+/// The name of the console's port in messages.
+const CONSOLE_LISTENER: &str = "console";
 
 /// The reason why a node cannot start. Each message is one line and includes the fix.
 #[derive(Debug, thiserror::Error)]
@@ -119,6 +123,8 @@ pub enum StartError {
     Mailbox(io::Error),
     #[error("cannot start the admin endpoint: {0}")]
     Admin(io::Error),
+    #[error("cannot start the console: {0}")]
+    Console(io::Error),
     #[error("cannot start the acceptor: {0}")]
     Acceptor(io::Error),
     #[error("cannot install signal handlers: {0}")]
@@ -147,6 +153,8 @@ pub struct Opened {
     pub network: Option<(BoundListener, Arc<PeerNetwork>)>,
     /// The admin endpoint, which is already serving requests.
     pub admin: AdminEndpoint,
+    /// The web console, if it is on.
+    pub console: Option<Console>,
     /// Unix sockets whose names let the `cluster` commands find this node's admin address from its Kafka
     /// address.
     pub signposts: Signposts,
@@ -204,7 +212,11 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let listeners = reserve_all(config)?;
     let raft = bind_raft(config)?;
     let protection = Protection::new(security.clone(), keepers.admin(), keepers.links_identity());
+    let (protection, console_protection) = protection.with_console(keepers.console());
+    // ORDER: raise the limit first, because the HTTP servers derive their connection limit from it.
+    let open_files = preflight::raise_open_files();
     let admin = open_admin(config, protection)?;
+    let console = open_console(config, console_protection)?;
     log_startup(config, &listeners, raft.as_ref(), admin.address());
     config.security.warnings.iter().chain(&open_directories).for_each(|warning| tracing::warn!("{warning}"));
     let signposts = Signposts::put_up(listeners.iter().map(ReservedPort::address), admin.address());
@@ -216,7 +228,8 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     copy_on_write::prepare(wal_root)
         .map_err(|source| PreflightError::NotWritable { path: wal_root.to_owned(), source })?;
     let shards = config.shards.unwrap_or(identity.shards);
-    let descriptors = Descriptors::share(preflight::raise_open_files(), shards, config.raft.is_some())?;
+    let descriptors =
+        Descriptors::share(open_files, shards, config.raft.is_some())?.with_http(console.is_some());
     let descriptors = if store.is_some() { descriptors.with_store() } else { descriptors };
     descriptors.tell();
     let memory = MemoryBudget::choose(config.memory, shards);
@@ -248,6 +261,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         listeners,
         network,
         admin,
+        console,
         signposts,
         disk,
         store,
@@ -429,6 +443,22 @@ fn open_admin(config: &ServerConfig, protection: Protection) -> Result<AdminEndp
     let address = resolve(ADMIN_LISTENER, &config.admin)?;
     let listener = acceptor::bind(&ListenerConfig { name: ADMIN_LISTENER.to_owned(), address })?;
     AdminEndpoint::start(listener, protection).map_err(StartError::Admin)
+}
+
+/// Starts the web console, if it is on. A console that nobody has requested does not prevent startup.
+fn open_console(config: &ServerConfig, protection: Protection) -> Result<Option<Console>, StartError> {
+    let Some(console) = &config.console else { return Ok(None) };
+    let address = resolve(CONSOLE_LISTENER, &console.bind)?;
+    match acceptor::bind(&ListenerConfig { name: CONSOLE_LISTENER.to_owned(), address }) {
+        Ok(listener) => {
+            Console::start(listener, console.clone(), protection).map(Some).map_err(StartError::Console)
+        }
+        Err(error) if console.is_default => {
+            tracing::warn!(%error, "the console is off; choose another address for it with --console");
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Writes the first lines of the server log: version, data directory and addresses. A startup failure before

@@ -35,6 +35,7 @@ use super::wal_task;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::pauses::{Cause, PAUSE_MS};
 use crate::runtime::links::Peers;
+use crate::runtime::links::relay::RelayCall;
 use crate::shard::message::{Message, Reply, Request};
 use crate::shard::report::Inquiry;
 use crate::shard::{Event, Job, JobDone, JobId, Now, Outputs, Shard};
@@ -81,6 +82,8 @@ pub enum MailboxItem {
     Inspect(Inquiry),
     /// A request from the admin endpoint, handled like one from a connection. Sending the reply never blocks.
     Ask(Request, mpsc::Sender<Reply>),
+    /// A Kafka request from the console.
+    Relay(Box<RelayCall>),
     /// A node has connected to this one, so it is reachable now. Carries the node's address if it sent one.
     Heard(NodeId, Option<Arc<str>>),
     /// An incoming peer connection that this shard must serve.
@@ -396,6 +399,7 @@ pub async fn run_mailbox(
                     // The admin endpoint may have timed out.
                     router.ask_then(router.shard(), request, Box::new(move |reply| drop(answer.send(reply))));
                 }
+                MailboxItem::Relay(call) => peers.relay(*call),
                 MailboxItem::Heard(node, address) => peers.heard(node, address),
                 MailboxItem::Link(link) => peers.take_in(*link),
                 MailboxItem::Stop => {

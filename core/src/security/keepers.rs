@@ -40,6 +40,7 @@ pub enum SecurityError {
 pub struct CertificateReloaders {
     listeners: Vec<(String, Keeper<ServerIdentity>)>,
     admin: Option<Keeper<ServerIdentity>>,
+    console: Option<Keeper<ServerIdentity>>,
     links: Option<Keeper<LinkIdentity>>,
 }
 
@@ -67,6 +68,9 @@ impl CertificateReloaders {
         let admin = config.admin.clone().map(Keeper::new).transpose();
         let admin =
             admin.map_err(|source| SecurityError::Certificate { place: "admin endpoint".into(), source })?;
+        let console = config.console.clone().map(Keeper::new).transpose();
+        let console =
+            console.map_err(|source| SecurityError::Certificate { place: "console".into(), source })?;
         let files = config.links.files.clone().filter(|_| config.links.mode != LinksMode::Plain);
         let links = files.map(Keeper::for_links).transpose();
         let links =
@@ -80,13 +84,19 @@ impl CertificateReloaders {
         security.token_secret = secret.transpose().map_err(SecurityError::TokenSecret)?;
         security.sets_users_without_tls = config.sets_users_without_tls;
         security.limits.clone_from(&config.limits);
-        Ok((Self { listeners, admin, links }, security))
+        Ok((Self { listeners, admin, console, links }, security))
     }
 
     /// Returns the TLS identity of the admin endpoint.
     #[must_use]
     pub fn admin(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
         self.admin.as_ref().map(Keeper::current)
+    }
+
+    /// Returns the TLS identity of the web console.
+    #[must_use]
+    pub fn console(&self) -> Option<Arc<arc_swap::ArcSwap<ServerIdentity>>> {
+        self.console.as_ref().map(Keeper::current)
     }
 
     /// Returns the TLS identity that this node presents to peers.
@@ -109,6 +119,9 @@ impl CertificateReloaders {
         }
         if let Some(keeper) = &mut self.admin {
             take_in("admin endpoint", keeper, is_forced);
+        }
+        if let Some(keeper) = &mut self.console {
+            take_in("console", keeper, is_forced);
         }
         if let Some(keeper) = &mut self.links {
             take_in("links", keeper, is_forced);

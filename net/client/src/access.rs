@@ -11,7 +11,7 @@ use chronik_text::file::{self, Latin1};
 use rustls::ClientConfig;
 
 use crate::Error;
-use crate::transport::host_of;
+use crate::transport::{Tunnel, host_of};
 
 /// The Kafka address of a node with the default configuration.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -28,6 +28,8 @@ pub struct Access {
     file: Option<PathBuf>,
     /// The remedies that error messages suggest.
     pub hints: Hints,
+    /// If set, all requests go through this tunnel, and the client opens no socket.
+    pub(crate) tunnel: Option<Arc<dyn Tunnel>>,
 }
 
 impl Access {
@@ -62,6 +64,7 @@ impl Access {
             security: Arc::new(security),
             file,
             hints: Hints::default(),
+            tunnel: None,
         })
     }
 
@@ -73,7 +76,13 @@ impl Access {
             security: Arc::default(),
             file: None,
             hints: Hints::default(),
+            tunnel: None,
         }
+    }
+
+    /// Creates settings for a client that sends all requests through a tunnel.
+    pub fn tunnelled(tunnel: Arc<dyn Tunnel>) -> Self {
+        Self { tunnel: Some(tunnel), ..Self::plain("this node") }
     }
 
     /// Creates settings from the text of a properties file.

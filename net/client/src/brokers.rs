@@ -17,7 +17,7 @@ use uuid::Uuid;
 use crate::Error;
 use crate::access::Access;
 use crate::client::Client;
-use crate::connection::Connection;
+use crate::connection::{Connection, NODE_IN_TUNNEL};
 use crate::error::said;
 use crate::requests::all_topics;
 use crate::requests::topic_name;
@@ -124,6 +124,10 @@ impl Brokers {
 
     /// Records the address of a node.
     pub(crate) fn know(&mut self, node: i32, address: &str) {
+        if self.access.tunnel.is_some() {
+            self.addresses.entry(node).or_insert_with(|| format!("{NODE_IN_TUNNEL}{node}"));
+            return;
+        }
         self.client.learn(address);
         if self.addresses.insert(node, address.to_owned()).is_some_and(|old| old != address) {
             self.connections.remove(&node);
@@ -138,6 +142,10 @@ impl Brokers {
         api: ApiKey,
         request: &A,
     ) -> io::Result<B> {
+        // A tunnel reaches a node by its id alone.
+        if self.access.tunnel.is_some() {
+            self.know(node, "");
+        }
         let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("node {node} has no known address"));
         let address = self.addresses.get(&node).ok_or_else(unknown)?;
         let told = |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,7 +14,7 @@ use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, Response
 use kafka_protocol::protocol::{Decodable, Encodable, Message, StrBytes};
 
 use crate::access::Access;
-use crate::transport::{Transport, host_of, is_closed};
+use crate::transport::{Transport, Tunnel, host_of, is_closed};
 use crate::{login, probe};
 
 /// Timeout for establishing a TCP connection.
@@ -28,9 +29,20 @@ const BY_NAME: [(ApiKey, i16); 4] =
 /// Maximum response size: the maximum request size plus a margin for the surrounding fields.
 const ANSWER_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT + (16 << 20);
 
+/// The client id of requests through a [`Tunnel`], to which quotas may refer.
+pub const CLIENT_ID_IN_TUNNEL: &str = "chronik-console";
+/// In a tunnel, the address of a node is this text followed by the node id.
+pub(crate) const NODE_IN_TUNNEL: &str = "node ";
+
+/// The way to a node.
+enum Channel {
+    Socket(Transport),
+    Tunnel(Arc<dyn Tunnel>, Option<i32>),
+}
+
 /// One connection to one node.
 pub struct Connection {
-    transport: Transport,
+    channel: Channel,
     correlation_id: i32,
     /// Highest version of each API that the node supports.
     versions: BTreeMap<i16, i16>,
@@ -45,6 +57,9 @@ pub struct Connection {
 impl Connection {
     /// Connects, fetches the supported API versions, and authenticates.
     pub fn open(address: &str, access: &Access) -> io::Result<Self> {
+        if access.tunnel.is_some() {
+            return Ok(Self { has_served_request: true, ..Self::greet(address, access)? });
+        }
         let mut connection =
             Self::greet(address, access).map_err(|error| probe::why_closed(address, access, error))?;
         connection.log_in()?;
@@ -53,10 +68,17 @@ impl Connection {
 
     /// Connects and fetches the supported API versions.
     pub(crate) fn greet(address: &str, access: &Access) -> io::Result<Self> {
-        let stream = connect(address)?;
-        let transport = Transport::open(stream, host_of(address), access.tls.as_ref())?;
+        let channel = match &access.tunnel {
+            Some(tunnel) => Channel::Tunnel(
+                tunnel.clone(),
+                address.strip_prefix(NODE_IN_TUNNEL).and_then(|id| id.parse().ok()),
+            ),
+            None => {
+                Channel::Socket(Transport::open(connect(address)?, host_of(address), access.tls.as_ref())?)
+            }
+        };
         let mut connection = Self {
-            transport,
+            channel,
             correlation_id: 0,
             versions: BTreeMap::new(),
             address: address.to_owned(),
@@ -140,15 +162,18 @@ impl Connection {
 
     fn next_header(&mut self, api: ApiKey, api_version: i16) -> RequestHeader {
         self.correlation_id = self.correlation_id.wrapping_add(1);
-        let client_id = Some(StrBytes::from_static_str("chronik-server"));
+        let client_id = if self.access.tunnel.is_some() { CLIENT_ID_IN_TUNNEL } else { "chronik-server" };
+        let client_id = Some(StrBytes::from_static_str(client_id));
         RequestHeader { api, api_version, correlation_id: self.correlation_id, client_id }
     }
 
     /// Sends a frame, and returns the body of the response.
     fn exchange(&mut self, request: &RequestHeader, frame: &[u8]) -> io::Result<Bytes> {
-        self.transport.write_all(frame)?;
-        self.transport.flush()?;
-        let mut answer = self.receive().map_err(|error| match error.kind() {
+        let answer = match &mut self.channel {
+            Channel::Socket(transport) => Self::exchange_on(transport, frame, &self.access),
+            Channel::Tunnel(tunnel, node) => tunnel.exchange(*node, frame),
+        };
+        let mut answer = answer.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 io::Error::new(error.kind(), "the node closed the connection without a response")
             }
@@ -163,19 +188,21 @@ impl Connection {
         Ok(answer)
     }
 
-    fn receive(&mut self) -> io::Result<Bytes> {
+    fn exchange_on(transport: &mut Transport, request: &[u8], access: &Access) -> io::Result<Bytes> {
+        transport.write_all(request)?;
+        transport.flush()?;
         let mut length = [0; 4];
-        self.transport.read_exact(&mut length)?;
-        if let Transport::Plain(_) = self.transport
+        transport.read_exact(&mut length)?;
+        if let Transport::Plain(_) = transport
             && length[..2] == TLS_ALERT
         {
-            return Err(probe::tls_required_error(&self.access));
+            return Err(probe::tls_required_error(access));
         }
         let length = (&length[..]).get_i32();
         let length = usize::try_from(length).ok().filter(|length| *length <= ANSWER_BYTES_MAX);
         let mut frame =
             BytesMut::zeroed(length.ok_or_else(|| malformed("the response has an invalid length"))?);
-        self.transport.read_exact(&mut frame)?;
+        transport.read_exact(&mut frame)?;
         Ok(frame.freeze())
     }
 }

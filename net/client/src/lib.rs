@@ -11,7 +11,7 @@
 //! 4. [`send`]: an idempotent producer. [`read`]: a consumer of given partitions. [`offsets`], [`place`]:
 //!    positions in partitions.
 //! 5. [`coordinator`]: requests to a group's coordinator. [`member`]: a member of a classic consumer group.
-//!    [`modern_group`]: describes consumer, share and streams groups.
+//!    [`modern_group`]: describes consumer, share and streams groups. [`group`]: a group of any type.
 //! 6. [`signpost`]: finds the admin endpoint of a chronik node on this machine.
 //!
 //! # Invariants
@@ -25,6 +25,7 @@ pub mod client;
 pub mod connection;
 pub mod coordinator;
 pub mod error;
+pub mod group;
 mod login;
 pub mod member;
 pub mod modern_group;

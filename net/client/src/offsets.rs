@@ -12,6 +12,7 @@ use kafka_protocol::messages::{BrokerId, ListOffsetsRequest, ListOffsetsResponse
 
 use crate::Error;
 use crate::brokers::{Brokers, PAUSE};
+use crate::coordinator::TopicPartition;
 use crate::error::said;
 use crate::place::Place;
 use crate::requests::topic_name;
@@ -86,6 +87,22 @@ pub fn resolve(
         Place::Time(_) => of_time.get(index).copied().filter(|offset| *offset >= 0).unwrap_or(extent.end),
     };
     Ok(extents.iter().map(|(index, extent)| (*index, offset(index, extent))).collect())
+}
+
+/// Resolves `place` to an offset in every partition of these topics.
+pub fn resolve_topics<'a>(
+    brokers: &mut Brokers,
+    topics: impl IntoIterator<Item = &'a str>,
+    place: Place,
+) -> Result<Vec<(TopicPartition, i64)>, Error> {
+    let mut offsets = Vec::new();
+    for topic in topics {
+        let partitions: Vec<i32> = (0..).take(brokers.leaders(topic)?.len()).collect();
+        let extents = extents(brokers, topic, &partitions)?;
+        let places = resolve(brokers, topic, &extents, place)?;
+        offsets.extend(places.into_iter().map(|(index, offset)| ((topic.to_owned(), index), offset)));
+    }
+    Ok(offsets)
 }
 
 /// Queries the leader of each partition, until all have responded or `patience` has elapsed.

@@ -25,6 +25,17 @@ impl FromStr for Place {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text, &TimeZone::system())
+    }
+}
+
+impl Place {
+    /// Parses a position. A time without a zone is in UTC instead of the system's zone.
+    pub fn parse_in_utc(text: &str) -> Result<Self, String> {
+        Self::parse(text, &TimeZone::UTC)
+    }
+
+    fn parse(text: &str, zone: &TimeZone) -> Result<Self, String> {
         let text = text.trim();
         match text.to_ascii_lowercase().as_str() {
             "beginning" | "earliest" | "start" => return Ok(Self::Beginning),
@@ -37,7 +48,7 @@ impl FromStr for Place {
         if is_number(text) {
             return text.parse().map(Self::Offset).map_err(|_| "the offset is too large".to_owned());
         }
-        let time = time(text, Timestamp::now(), &TimeZone::system());
+        let time = time(text, Timestamp::now(), zone);
         time.map(|time| Self::Time(time.as_millisecond())).ok_or_else(|| {
             "must be beginning, end, an offset, a time (2026-01-31T12:00) or an age (10m, 2h, 1d)".to_owned()
         })
@@ -61,7 +72,7 @@ fn time(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         Some(days) => SignedDuration::from_hours(24 * i64::from(days)),
         None => text.parse().ok()?,
     };
-    now.checked_sub(ago.abs()).ok()
+    if ago.is_negative() { now.checked_add(ago) } else { now.checked_sub(ago) }.ok()
 }
 
 #[cfg(test)]
@@ -75,7 +86,16 @@ mod tests {
         assert_eq!(place("Latest"), Place::End);
         assert_eq!((place("0"), place("-5")), (Place::Offset(0), Place::Last(5)));
         assert_eq!(place("1970-01-01T00:00:01Z"), Place::Time(1000));
-        for wrong in ["", "yesterday", "-", "1x", "2026-13-01", "99999999999999999999"] {
+        for wrong in [
+            "",
+            "yesterday",
+            "-",
+            "1x",
+            "2026-13-01",
+            "99999999999999999999",
+            "-9223372036854775808s",
+            "9223372036854775807s",
+        ] {
             assert!(wrong.parse::<Place>().is_err(), "{wrong}");
         }
     }

@@ -6,8 +6,16 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, StreamOwned};
+
+/// A way to the nodes of a cluster that needs no socket, for a client inside a node.
+pub trait Tunnel: Send + Sync {
+    /// Sends a request frame to a node, or to any node for `None`. Returns the response without its length prefix.
+    /// The client does not retry after an error of the kind `PermissionDenied`.
+    fn exchange(&self, node: Option<i32>, frame: &[u8]) -> io::Result<Bytes>;
+}
 
 /// A connection to a node.
 pub enum Transport {

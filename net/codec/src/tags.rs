@@ -32,6 +32,10 @@ pub const MIRROR: i32 = DRAINING + 4;
 /// the response (both JSON). The receiving node runs the job itself.
 pub const MIRROR_JOB: i32 = DRAINING + 5;
 
+/// The tag of a node's recent activity. If a DescribeLogDirs request has an empty field with this tag, the response
+/// has the node's report for the console (JSON).
+pub const ACTIVITY: i32 = DRAINING + 6;
+
 /// Encodes the value of the [`DRAINING`] field in a request.
 pub fn encode_drain_mark(node: i32, draining: bool) -> Bytes {
     [&node.to_be_bytes()[..], &[u8::from(draining)]].concat().into()

@@ -5,20 +5,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use chronik_net_client::brokers::Brokers;
-use chronik_net_client::coordinator::{Coordinator, TopicPartition, group_id};
+use chronik_net_client::coordinator::{Coordinator, TopicPartition};
 use chronik_net_client::error::said;
-use chronik_net_client::modern_group::SHARE;
-use chronik_net_client::offsets::{extents, extents_within, resolve};
+use chronik_net_client::offsets::{extents_within, resolve_topics};
 use chronik_net_client::place::Place;
 use chronik_net_codec::ApiKey;
 use chronik_text::terminal::printable;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::describe_groups_response::DescribedGroup;
-use kafka_protocol::messages::{
-    DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
-    ListGroupsRequest, ListGroupsResponse,
-};
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
 use serde_json::{Value, json};
 
 use super::group_view::{described, listed};
@@ -26,11 +20,6 @@ use crate::cluster_command::access;
 use crate::cluster_command::change::progress;
 use crate::cluster_command::{Failure, Outcome, table, tell};
 use crate::console::args::{GroupArgs, GroupCommand};
-
-/// The state of a group that does not exist.
-const DEAD: &str = "Dead";
-/// The state of a group without members.
-const EMPTY: &str = "Empty";
 
 /// Runs one command.
 #[must_use]
@@ -75,13 +64,12 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
     let mut text = String::new();
     let mut json = Vec::new();
     for name in groups {
-        let mut coordinator = Coordinator::new(name);
-        let (group, committed) = look(brokers, &mut coordinator)?;
-        if group.group_state.as_str() == DEAD && committed.is_empty() {
+        let group = Coordinator::new(name).describe(brokers)?;
+        if !group.exists() {
             return Err(unknown(name));
         }
         let mut ends = BTreeMap::new();
-        for (topic, partitions) in by_topic(&committed) {
+        for (topic, partitions) in by_topic(&group.offsets) {
             // The end offsets are unknown if the topic has been deleted in the meantime, or if its partitions
             // have no leader.
             let extents = match extents_within(brokers, &topic, &partitions, Duration::ZERO) {
@@ -93,7 +81,7 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
         if !text.is_empty() {
             text.push('\n');
         }
-        let (told, value) = described(name, &group, &committed, &ends);
+        let (told, value) = described(name, &group, &ends);
         text.push_str(&told);
         json.push(value);
     }
@@ -102,38 +90,6 @@ fn describe(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure
 
 fn unknown(group: &str) -> Failure {
     Failure::Refused(format!("there is no group '{group}'; list the groups with: chronik-server group list"))
-}
-
-/// Returns the description and offsets of a group of any type.
-fn look(
-    brokers: &mut Brokers,
-    coordinator: &mut Coordinator,
-) -> Result<(DescribedGroup, Vec<(TopicPartition, i64)>), Failure> {
-    let mut group = classic_group(brokers, coordinator)?;
-    if group.group_state.as_str() == DEAD {
-        group = coordinator.modern_group(brokers)?.unwrap_or(group);
-    }
-    let offsets = if group.protocol_type.as_str() == SHARE {
-        coordinator.starts(brokers)?
-    } else {
-        coordinator.committed(brokers)?
-    };
-    Ok((group, offsets))
-}
-
-fn classic_group(brokers: &mut Brokers, coordinator: &mut Coordinator) -> Result<DescribedGroup, Failure> {
-    let request = DescribeGroupsRequest::default().with_groups(vec![coordinator.group.clone()]);
-    let code = |answer: &DescribeGroupsResponse| answer.groups.first().map_or(0, |group| group.error_code);
-    let answer: DescribeGroupsResponse = coordinator.ask(brokers, ApiKey::DescribeGroups, &request, code)?;
-    let dead = || DescribedGroup::default().with_group_state(StrBytes::from_static_str(DEAD));
-    match ResponseError::try_from_code(code(&answer)) {
-        None => Ok(answer.groups.into_iter().next().unwrap_or_else(dead)),
-        Some(ResponseError::GroupIdNotFound) => Ok(dead()),
-        Some(error) => {
-            let why = said(error.code(), None);
-            Err(Failure::Refused(format!("group '{}': {why}", coordinator.group.as_str())))
-        }
-    }
 }
 
 fn by_topic(offsets: &[(TopicPartition, i64)]) -> BTreeMap<String, Vec<i32>> {
@@ -152,33 +108,26 @@ fn reset(
     dry_run: bool,
 ) -> Result<Outcome, Failure> {
     let mut coordinator = Coordinator::new(name);
-    let (group, committed) = look(brokers, &mut coordinator)?;
-    if ![EMPTY, DEAD].contains(&group.group_state.as_str()) {
+    let group = coordinator.describe(brokers)?;
+    if group.is_active() {
         return Err(Failure::Refused(format!(
             "group '{name}' has {} active member(s): stop them before resetting its offsets",
-            group.members.len()
+            group.description.members.len()
         )));
     }
-    let known = by_topic(&committed);
+    let known = by_topic(&group.offsets);
     let topics: BTreeSet<&String> =
         if topics.is_empty() { known.keys().collect() } else { topics.iter().collect() };
     if topics.is_empty() {
-        return Err(match group.group_state.as_str() {
-            DEAD => unknown(name),
-            _ => Failure::Refused(format!(
+        return Err(match group.exists() {
+            false => unknown(name),
+            true => Failure::Refused(format!(
                 "group '{name}' has no committed offsets: specify a topic with --topic"
             )),
         });
     }
-    let committed: BTreeMap<TopicPartition, i64> = committed.into_iter().collect();
-    let mut offsets = Vec::new();
-    for topic in topics {
-        let count = i32::try_from(brokers.leaders(topic)?.len()).unwrap_or(i32::MAX);
-        let partitions: Vec<i32> = (0..count).collect();
-        let extents = extents(brokers, topic, &partitions)?;
-        let places = resolve(brokers, topic, &extents, to)?;
-        offsets.extend(places.into_iter().map(|(index, offset)| ((topic.clone(), index), offset)));
-    }
+    let committed: BTreeMap<TopicPartition, i64> = group.offsets.iter().cloned().collect();
+    let offsets = resolve_topics(brokers, topics.into_iter().map(String::as_str), to)?;
     let mut rows = Vec::new();
     let mut json = Vec::new();
     for (partition @ (topic, index), offset) in &offsets {
@@ -187,14 +136,8 @@ fn reset(
         rows.push(vec![topic.clone(), index.to_string(), told, offset.to_string()]);
         json.push(json!({ "topic": topic, "partition": index, "from": before, "to": offset }));
     }
-    if !dry_run && group.protocol_type.as_str() == SHARE {
-        coordinator.set_starts(brokers, &offsets)?;
-    } else if !dry_run {
-        let nobody = (&StrBytes::default(), -1);
-        if let Some(error) = coordinator.commit(brokers, nobody, &offsets)? {
-            let why = said(error.code(), None);
-            return Err(Failure::Refused(format!("cannot reset group '{name}': {why}")));
-        }
+    if !dry_run {
+        coordinator.reset(brokers, &group, &offsets)?;
     }
     let verb = if dry_run { "would be reset" } else { "was reset" };
     let text = format!(
@@ -208,11 +151,7 @@ fn reset(
 fn delete(brokers: &mut Brokers, groups: &[String]) -> Result<Outcome, Failure> {
     let (mut deleted, mut refused) = (Vec::new(), Vec::<Value>::new());
     for name in groups {
-        let request = DeleteGroupsRequest::default().with_groups_names(vec![group_id(name)]);
-        let code = |answer: &DeleteGroupsResponse| answer.results.first().map_or(0, |row| row.error_code);
-        let answer: DeleteGroupsResponse =
-            Coordinator::new(name).ask(brokers, ApiKey::DeleteGroups, &request, code)?;
-        let why = match ResponseError::try_from_code(code(&answer)) {
+        let why = match ResponseError::try_from_code(Coordinator::new(name).delete(brokers)?) {
             None => {
                 deleted.push(name);
                 continue;

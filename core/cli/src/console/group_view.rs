@@ -2,13 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Buf;
 use chronik_net_client::coordinator::TopicPartition;
+use chronik_net_client::group::Group;
 use chronik_text::terminal::printable;
-use kafka_protocol::messages::ConsumerProtocolAssignment;
-use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::list_groups_response::ListedGroup;
-use kafka_protocol::protocol::Decodable;
 use serde_json::{Value, json};
 
 use crate::cluster_command::{Outcome, table};
@@ -30,13 +27,8 @@ pub(super) fn listed(groups: &[ListedGroup]) -> Outcome {
 }
 
 /// Formats one group for `group describe`: the committed offset, lag and assigned member of each partition.
-pub(super) fn described(
-    name: &str,
-    group: &DescribedGroup,
-    committed: &[(TopicPartition, i64)],
-    ends: &BTreeMap<TopicPartition, i64>,
-) -> (String, Value) {
-    let readers = readers(&group.members);
+pub(super) fn described(name: &str, group: &Group, ends: &BTreeMap<TopicPartition, i64>) -> (String, Value) {
+    let (readers, committed, group) = (group.readers(), &group.offsets, &group.description);
     let mut partitions: BTreeMap<&TopicPartition, Option<i64>> =
         readers.keys().map(|key| (key, None)).collect();
     partitions.extend(committed.iter().map(|(partition, offset)| (partition, Some(*offset))));
@@ -81,29 +73,13 @@ pub(super) fn described(
     (text, value)
 }
 
-/// Returns the member assigned to each partition. Assignments that are not in the standard consumer protocol
-/// format are skipped.
-fn readers(members: &[DescribedGroupMember]) -> BTreeMap<TopicPartition, &DescribedGroupMember> {
-    let mut readers = BTreeMap::new();
-    for member in members {
-        let mut bytes = member.member_assignment.clone();
-        let Ok(version) = bytes.try_get_i16() else { continue };
-        let Ok(assignment) = ConsumerProtocolAssignment::decode(&mut bytes, version.clamp(0, 3)) else {
-            continue;
-        };
-        for topic in assignment.assigned_partitions {
-            let name = topic.topic.to_string();
-            readers.extend(topic.partitions.into_iter().map(|index| ((name.clone(), index), member)));
-        }
-    }
-    readers
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::{BufMut, BytesMut};
     use chronik_net_client::requests::topic_name;
+    use kafka_protocol::messages::ConsumerProtocolAssignment;
     use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition as Assigned;
+    use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
     use kafka_protocol::protocol::{Encodable, StrBytes};
 
     use super::*;
@@ -125,7 +101,8 @@ mod tests {
         let group = DescribedGroup::default().with_group_state(text("Stable")).with_members(vec![member]);
         let at = |index| ("t".to_owned(), index);
         let ends = BTreeMap::from([(at(0), 9)]);
-        let (text, json) = described("g", &group, &[(at(0), 4), (at(1), 5)], &ends);
+        let group = Group { description: group, offsets: vec![(at(0), 4), (at(1), 5)], ..Group::default() };
+        let (text, json) = described("g", &group, &ends);
         let told = "\
             group g: Stable, 1 member(s)\n\
             TOPIC  PARTITION  COMMITTED  END  LAG  CONSUMER\n\

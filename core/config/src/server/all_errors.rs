@@ -9,7 +9,7 @@ use super::settings::Settings;
 use super::{Origin, ServerConfig, ServerConfigError};
 
 /// The keys whose absence causes no error elsewhere.
-const INDEPENDENT: [&str; 10] = [
+const INDEPENDENT: [&str; 11] = [
     "shards",
     "memory",
     "disk_reserve",
@@ -19,6 +19,7 @@ const INDEPENDENT: [&str; 10] = [
     "log",
     "log_format",
     "bind.admin",
+    "bind.console",
     "heartbeat_interval_ms",
 ];
 

@@ -20,6 +20,7 @@ use crate::endpoint::Endpoint;
 
 mod agreement;
 mod all_errors;
+pub mod console;
 mod file;
 pub mod import;
 mod items;
@@ -136,6 +137,8 @@ pub struct ServerConfig {
     pub raft: Option<Listener>,
     /// The admin endpoint.
     pub admin: Endpoint,
+    /// The web console; `None` if it is off.
+    pub console: Option<console::ConsoleConfig>,
     /// The nodes of the cluster, including this one; empty for a single node.
     pub peers: BTreeMap<NodeId, Peer>,
     /// Log levels, in the filter syntax of `tracing`.
@@ -177,7 +180,7 @@ pub fn resolve_all(
     variables: &BTreeMap<String, String>,
     flags: &StartArgs,
 ) -> Result<ServerConfig, Vec<ServerConfigError>> {
-    let mut settings = Settings::default();
+    let mut settings = Settings { has_file: file.is_some(), ..Settings::default() };
     let read = file.map_or(Ok(()), |(path, text)| file::read(path, text, &mut settings));
     read.and_then(|()| variables::check(variables))
         .and_then(|()| settings.read_variables(variables))

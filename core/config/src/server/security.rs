@@ -24,7 +24,7 @@ mod node;
 #[cfg(test)]
 mod tests;
 pub(super) mod warnings;
-mod words;
+pub(super) mod words;
 
 /// All security settings of a node. The default has no security.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,6 +35,8 @@ pub struct SecurityConfig {
     pub links: LinksConfig,
     /// The TLS settings of the admin endpoint; `None` for plain HTTP.
     pub admin: Option<TlsSettings>,
+    /// The TLS settings of the web console; `None` for plain HTTP.
+    pub console: Option<TlsSettings>,
     /// The ACL settings; `None` if every client may do everything.
     pub authorization: Option<AuthorizationConfig>,
     /// The settings for verifying OAuth bearer tokens.

@@ -38,6 +38,8 @@ const SEGMENT_POOL_MIB_MIN: u64 = 16;
 #[derive(Debug, Default)]
 pub(super) struct Settings {
     pub(super) values: BTreeMap<String, (String, Origin)>,
+    /// Whether the node has a node file, even an empty one.
+    pub(super) has_file: bool,
 }
 
 impl Settings {
@@ -104,6 +106,7 @@ impl Settings {
             ["runtime"] => self.runtime().map(drop),
             ["log"] => self.log_levels().map(drop),
             ["log_format"] => self.log_format().map(drop),
+            ["bind", "console"] if super::console::is_off(value) => Ok(()),
             ["bind" | "advertise", _] | ["listeners", _, "bind" | "advertise"] | ["peers", _, _]
                 if !value.is_empty() =>
             {
@@ -142,6 +145,7 @@ impl Settings {
             listeners,
             raft,
             admin,
+            console: None,
             peers,
             log: self.log_levels()?,
             log_format: self.log_format()?,
@@ -152,6 +156,7 @@ impl Settings {
             kafka: ConfigMap::new(),
         };
         self.check_agreement(&config)?;
+        config.console = self.console(&config)?;
         config.kafka = self.kafka(&config, given)?;
         config.security.warnings = warnings(&config);
         Ok(config)

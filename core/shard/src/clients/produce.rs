@@ -297,6 +297,7 @@ impl ClientRequests {
                 context.space.take(info.size_bytes as u64);
                 if let Some(partition) = context.partitions.get_mut(&group) {
                     partition.producers.propose(&info, index, term);
+                    partition.traffic_in.add(info.size_bytes, context.now.mono_ms);
                 }
                 let who = Waiting::Coordinator { token: 0 };
                 Ok((Waiter { index, term, who }, info.base_offset, log_append_time_ms))

@@ -101,6 +101,8 @@ pub struct ShardMetrics {
     pub records_in: Counter,
     /// Record bytes returned by fetches.
     pub bytes_out: Counter,
+    /// Offsets returned by fetches, including those that compaction or a transaction has left without a record.
+    pub records_out: Counter,
     /// Number of partitions rejected in Produce requests.
     pub produce_failed: Counter,
     /// Number of partitions rejected in Fetch requests, plus rejected fetch sessions.
@@ -172,6 +174,7 @@ impl Default for ShardMetrics {
             bytes_in: Counter::default(),
             records_in: Counter::default(),
             bytes_out: Counter::default(),
+            records_out: Counter::default(),
             produce_failed: Counter::default(),
             fetch_failed: Counter::default(),
             connections: Counter::default(),

@@ -21,6 +21,7 @@ mod producers;
 pub mod read;
 pub mod sequence_gaps;
 pub mod tiered;
+mod traffic;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -188,6 +189,10 @@ pub struct Partition {
     /// Whether the last applied entry is empty, in which case it may represent a batch that compaction
     /// removed.
     pub is_after_empty: bool,
+    /// The recent bytes from producers.
+    pub(crate) traffic_in: traffic::Traffic,
+    /// The recent bytes to consumers.
+    pub(crate) traffic_out: traffic::Traffic,
 }
 
 impl Partition {
@@ -225,6 +230,8 @@ impl Partition {
             in_sync: InSync::default(),
             fetch_waiters: BTreeSet::new(),
             unwritten_bytes: 0,
+            traffic_in: traffic::Traffic::default(),
+            traffic_out: traffic::Traffic::default(),
             unwritten_since_ms: None,
             files_read_at_ms: None,
             unkept_bytes: 0,

@@ -216,7 +216,7 @@ fn https_authenticates_clients_by_certificate() {
     {
         let (status, answer) = site.secured(&anonymous, path, "").unwrap();
         assert_eq!(status, 401, "{path}");
-        assert!(answer.contains("\r\nWWW-Authenticate: Basic realm="), "{answer}");
+        assert!(answer.to_lowercase().contains("\r\nwww-authenticate: basic realm="), "{answer}");
     }
     let known = place.client(Some(&place.authority.client("anybody", 5).unwrap()));
     assert_eq!(site.secured(&known, "/metrics", "").unwrap().0, 200);
@@ -239,6 +239,24 @@ fn https_authenticates_clients_by_certificate() {
         metrics.contains("\nchronik_tls_handshakes_total{place=\"admin\",outcome=\"failed\"} 2\n"),
         "{metrics}"
     );
+}
+
+#[test]
+fn the_console_accepts_no_certificate_that_a_listener_would_rename() {
+    use rustls::pki_types::pem::PemObject as _;
+    let issued = Place::new().authority.client("alice", 5).unwrap();
+    let certificate =
+        rustls::pki_types::CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
+    let visitor = Visitor { certificates: Some(vec![certificate]), ..nobody() };
+    let principal = |rules: &str| {
+        let mapping = chronik_security::tls::MappingRules::parse(rules).unwrap();
+        let gate = Arc::new(Gate { protocol: Protocol::Ssl, mapping, ..Gate::default() });
+        let security = NodeSecurity::new(BTreeMap::from([("TLS".to_owned(), gate)]), None, None);
+        let identity = Protection::new(Arc::new(security), None, None).certified_as_for_kafka(&visitor);
+        identity.map(|identity| identity.principal.to_string())
+    };
+    assert_eq!(principal("DEFAULT").as_deref(), Some("User:CN=alice"));
+    assert_eq!(principal("RULE:^CN=(.*)$/$1/"), None);
 }
 
 #[test]
@@ -323,20 +341,25 @@ fn plain_endpoint_treats_unauthenticated_clients_as_anonymous() {
     assert_eq!(site.world.state.protection.security.audit.counts.let_through.get(), 1);
 }
 
-/// A client that sends nothing, or only part of a handshake, holds a thread only until the deadline.
 #[test]
-fn tls_handshake_times_out_at_the_deadline() {
+fn a_silent_client_is_disconnected_at_the_deadline() {
     let place = Place::new();
-    let config = place.identity(50).config;
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    for said in [&b""[..], b"\x16", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc"] {
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        client.write_all(said).unwrap();
-        let mut channel = channel::Channel::new(listener.accept().unwrap().0, Duration::from_millis(100));
-        let begun = Instant::now();
-        let failure = channel.secure(config.clone()).unwrap_err();
-        assert!(matches!(failure, channel::TlsHandshakeError::Gone(_)), "{failure}");
-        assert!(begun.elapsed() < Duration::from_secs(5));
+    let (secured, plain) = (Site::new(https(place.identity(50), None)), Site::new(Protection::default()));
+    let clients = [
+        (&secured, &b""[..], ""),
+        (&secured, b"\x16", ""),
+        (&secured, b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc", ""),
+        (&plain, b"GET /metr", "HTTP/1.1 408"),
+    ];
+    let clients = clients.map(|(site, sent, expected)| {
+        let mut client = site.connect();
+        client.write_all(sent).unwrap();
+        (client, expected)
+    });
+    for (mut client, expected) in clients {
+        let mut response = String::new();
+        client.read_to_string(&mut response).unwrap();
+        assert_eq!(response.get(..12).unwrap_or_default(), expected);
     }
 }
 

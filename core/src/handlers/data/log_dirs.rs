@@ -4,7 +4,7 @@
 //! Runs on the connection's shard; each shard reports the sizes of its own partitions. A node has one log
 //! directory, so a replica can only be moved to the directory that it is already in.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use chronik_net::codec::messages::alter_replica_log_dirs_response::{
@@ -22,6 +22,7 @@ use chronik_net::codec::{ErrorCode, Response, StrBytes};
 
 use crate::handlers::context::HandlerContext;
 use crate::metadata::snapshot::Snapshot;
+use crate::security::access::Access;
 use crate::shard::message::{Reply, Request as Question};
 
 /// First version that reports total and usable disk space.
@@ -30,11 +31,25 @@ const SPACE_FROM: i16 = 4;
 /// Handles a DescribeLogDirs request.
 pub async fn describe(
     context: Rc<HandlerContext>,
+    access: &Access,
     version: i16,
     request: DescribeLogDirsRequest,
 ) -> Response {
-    let asked: Vec<_> =
-        context.router.shards().map(|shard| context.router.ask(shard, Question::Sizes).1).collect();
+    // `None` selects every partition.
+    let selected: Option<BTreeMap<&str, BTreeSet<i32>>> = request.topics.as_ref().map(|topics| {
+        let mut selected = BTreeMap::<_, BTreeSet<_>>::new();
+        topics
+            .iter()
+            .for_each(|topic| selected.entry(topic.topic.as_str()).or_default().extend(&topic.partitions));
+        selected
+    });
+    let wants_sizes = selected.as_ref().is_none_or(|selected| !selected.is_empty());
+    let asked: Vec<_> = context
+        .router
+        .shards()
+        .filter(|_| wants_sizes)
+        .map(|shard| context.router.ask(shard, Question::Sizes).1)
+        .collect();
     let mut sizes = BTreeMap::new();
     for answer in asked {
         if let Some(Reply::Sizes(parts)) = answer.await {
@@ -47,13 +62,13 @@ pub async fn describe(
         BTreeMap::from_iter(wants_shards.then(|| (tags::SHARDS, bytes::Bytes::copy_from_slice(value))))
     };
     let mut topics = Vec::new();
-    for view in snapshot.topics.values() {
-        let wanted = |index: i32| match &request.topics {
-            None => true,
-            Some(topics) => topics
-                .iter()
-                .any(|topic| *topic.topic.as_str() == *view.name && topic.partitions.contains(&index)),
-        };
+    let views: Vec<_> = match &selected {
+        Some(selected) => selected.keys().filter_map(|name| snapshot.topic(name)).collect(),
+        None => snapshot.topics.values().collect(),
+    };
+    for view in views {
+        let wanted =
+            |index: i32| selected.as_ref().is_none_or(|selected| selected[&*view.name].contains(&index));
         let partition = |(number, partition): (usize, &crate::metadata::snapshot::PartitionView)| {
             let index = number as i32;
             let bytes = sizes.get(&partition.group).filter(|_| wanted(index))?;
@@ -84,6 +99,9 @@ pub async fn describe(
     if request.unknown_tagged_fields.contains_key(&tags::MIRROR) {
         let json = serde_json::to_vec(&context.mirrors.status(&snapshot));
         response.unknown_tagged_fields.extend(json.map(|json| (tags::MIRROR, json.into())));
+    }
+    if request.unknown_tagged_fields.contains_key(&tags::ACTIVITY) {
+        super::activity_report::add(&context, access, &mut response).await;
     }
     Response::DescribeLogDirs(response)
 }

@@ -79,6 +79,7 @@ impl Rig {
             password_thread: None,
             store: None,
             mirrors: Arc::default(),
+            history: Arc::default(),
             telemetry: Default::default(),
             data_dir: "".into(),
         };

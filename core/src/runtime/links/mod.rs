@@ -7,7 +7,7 @@
 //! mailbox. Each shard learns whether a node is up from its own connection to that node.
 //!
 //! Reading order: `wire/mod.rs` (frame contents), `members/mod.rs` (which nodes to connect to), this file,
-//! `presence.rs` (whether a node is currently alive).
+//! `presence.rs` (whether a node is currently alive), `relay.rs` (the requests of a console).
 //!
 //! Invariants:
 //! - Sending never waits. If a connection's send queue is full, the frame is dropped and counted, and Raft
@@ -20,9 +20,10 @@ pub use presence::NodeProbe;
 
 mod members;
 mod presence;
+pub mod relay;
 mod wire;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -84,6 +85,8 @@ pub struct PeerNetwork {
     configured: BTreeMap<NodeId, Endpoint>,
     /// Whether a malformed frame has already been logged.
     malformed_said: AtomicBool,
+    /// The console's requests to other nodes.
+    relayed: relay::Pending,
 }
 
 impl PeerNetwork {
@@ -112,6 +115,7 @@ impl PeerNetwork {
             config,
             configured,
             malformed_said: AtomicBool::new(false),
+            relayed: relay::Pending::default(),
         })
     }
 
@@ -179,6 +183,8 @@ pub struct Peers {
     /// The metadata snapshot from which the connections and members were derived.
     adopted: RefCell<Option<Arc<Snapshot>>>,
     stats: Cell<PeerStats>,
+    /// The handler of the requests of consoles.
+    serve: OnceCell<relay::Serve>,
 }
 
 impl Peers {
@@ -204,6 +210,7 @@ impl Peers {
             went_ms: RefCell::default(),
             adopted: RefCell::default(),
             stats: Cell::default(),
+            serve: OnceCell::new(),
         });
         if let Some(network) = &peers.network {
             let sink = Rc::new(Sink { peers: peers.own.clone() });
@@ -509,11 +516,17 @@ impl FrameSink for Sink {
 
     fn deliver(&self, from: &PeerInfo, frame: Frame) -> Result<(), Frame> {
         let Some(peers) = self.peers.upgrade() else { return Ok(()) };
+        let kind = frame.kind;
+        if relay::is_relayed(&frame) {
+            if let Err(error) = peers.receive_relayed(NodeId(from.node), frame) {
+                peers.malformed(from, kind, error);
+            }
+            return Ok(());
+        }
         let target = ShardId(frame.target_shard);
         if !peers.router.has_room(target) {
             return Err(frame);
         }
-        let kind = frame.kind;
         match wire::decode(frame) {
             Ok(message) => {
                 let event = Event::Peer { from: NodeId(from.node), message };

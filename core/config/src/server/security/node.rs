@@ -36,7 +36,8 @@ impl Settings {
         let named = self.named_files(&[Level::of_node()])?;
         Ok(SecurityConfig {
             links: self.links(&named)?,
-            admin: self.admin_tls(&named)?,
+            admin: self.http_tls("tls.admin", &named)?,
+            console: self.http_tls("tls.console", &named)?,
             authorization: self.authorization()?,
             bearer,
             first_users: self.path("users.first"),
@@ -81,15 +82,15 @@ impl Settings {
         Ok(LinksConfig { mode, files, joining: self.list("tls.joining").unwrap_or_default() })
     }
 
-    /// Returns the TLS settings of the admin endpoint. Client certificates are optional, and requested only
+    /// Returns the TLS settings of the HTTP port that `key` secures. Client certificates are optional, and requested only
     /// if a CA is trusted.
-    fn admin_tls(&self, named: &Named) -> Result<Option<TlsSettings>, ServerConfigError> {
-        if self.word("tls.admin", SWITCH)? != Some(true) {
+    fn http_tls(&self, key: &str, named: &Named) -> Result<Option<TlsSettings>, ServerConfigError> {
+        if self.word(key, SWITCH)? != Some(true) {
             return Ok(None);
         }
         let Some(files) = named.files() else {
-            let problem = "tls.admin = true needs a certificate: add tls.certificate and tls.key";
-            return Err(self.error("tls.admin", problem.to_owned()));
+            let problem = format!("{key} = true needs a certificate: add tls.certificate and tls.key");
+            return Err(self.error(key, problem));
         };
         let client_auth = if files.trusted.is_some() { ClientAuth::Requested } else { ClientAuth::None };
         Ok(Some(TlsSettings { files, client_auth, ..self.tls_choices(&[Level::of_node()])? }))

@@ -126,10 +126,11 @@ fn lists(config: &ServerConfig) -> Option<String> {
 
 /// Warns about a certificate that nothing uses.
 fn unused(config: &ServerConfig) -> Option<String> {
-    let SecurityConfig { listeners, links, admin, .. } = &config.security;
+    let SecurityConfig { listeners, links, admin, console, .. } = &config.security;
     let is_used = listeners.values().any(|listener| listener.protocol.has_tls())
         || links.mode != LinksMode::Plain
-        || admin.is_some();
+        || admin.is_some()
+        || console.is_some();
     (links.files.is_some() && !is_used).then(|| {
         "the certificate of [tls] is not used: no listener has a security_protocol with SSL, tls.links is \
          plain, and tls.admin is false"
@@ -137,7 +138,7 @@ fn unused(config: &ServerConfig) -> Option<String> {
     })
 }
 
-fn is_loopback(host: &str) -> bool {
+pub(in crate::server) fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost")
         || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }

@@ -17,7 +17,7 @@ use crate::suggest::nearest;
 /// A table of keywords and their values.
 pub(super) type Words<T> = [(&'static str, T)];
 
-pub(super) const SWITCH: &Words<bool> = &[("true", true), ("false", false)];
+pub(in crate::server) const SWITCH: &Words<bool> = &[("true", true), ("false", false)];
 pub(super) const LINKS: &Words<LinksMode> = &[
     ("plain", LinksMode::Plain),
     ("accept", LinksMode::Accept),
@@ -60,7 +60,11 @@ pub(super) fn meaning<T: Copy>(word: &str, words: &Words<T>) -> Result<T, String
 
 impl Settings {
     /// Parses a setting as one of `words`.
-    pub(super) fn word<T: Copy>(&self, key: &str, words: &Words<T>) -> Result<Option<T>, ServerConfigError> {
+    pub(in crate::server) fn word<T: Copy>(
+        &self,
+        key: &str,
+        words: &Words<T>,
+    ) -> Result<Option<T>, ServerConfigError> {
         let read = |text| meaning(text, words).map_err(|problem| self.wrong(key, &problem));
         self.text(key).map(read).transpose()
     }
@@ -83,7 +87,7 @@ impl Settings {
     }
 
     /// Parses a setting as a list of strings.
-    pub(super) fn list(&self, key: &str) -> Option<Vec<String>> {
+    pub(in crate::server) fn list(&self, key: &str) -> Option<Vec<String>> {
         self.text(key).map(|text| split_list(text).into_iter().map(str::to_owned).collect())
     }
 

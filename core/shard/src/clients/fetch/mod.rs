@@ -47,6 +47,9 @@ struct FileRead {
     at_least_one: bool,
 }
 
+/// More records than a compressed byte holds in practice.
+const RECORDS_PER_BYTE_MAX: u64 = 4;
+
 /// A fetch that is being read, or waits for records.
 #[derive(Debug)]
 pub struct PendingFetch {
@@ -69,9 +72,36 @@ pub struct PendingFetch {
     gone: Vec<usize>,
     /// Items whose offset has been advanced past empty batches.
     skipped: BTreeSet<usize>,
+    /// The size and the next offset of each item's last read from a file.
+    file_reads: BTreeMap<usize, (usize, KafkaOffset)>,
 }
 
 impl PendingFetch {
+    /// Counts the bytes and offsets that the fetch returns.
+    fn count_out(&self, context: &mut ShardContext) {
+        for (place, (item, outcome)) in self.slice.items.iter().zip(&self.outcomes).enumerate() {
+            let Some(last) = outcome.records.last() else { continue };
+            // A file's batches are not walked here, because their pages may be mapped from the disk.
+            let next = match self.file_reads.get(&place) {
+                Some((bytes, next)) if *bytes == last.len() => *next,
+                _ => chronik_wal::batch::batches(last)
+                    .flatten()
+                    .last()
+                    .map_or(item.offset, |(info, _)| info.next_offset()),
+            };
+            let bytes = outcome.bytes();
+            context.metrics.bytes_out.add(bytes as u64);
+            // A mirror topic may skip a vast number of offsets with one batch.
+            context
+                .metrics
+                .records_out
+                .add(next.0.abs_diff(item.offset.0).min(RECORDS_PER_BYTE_MAX * bytes as u64));
+            if let Some(partition) = context.partitions.get_mut(&item.group) {
+                partition.traffic_out.add(bytes, context.now.mono_ms);
+            }
+        }
+    }
+
     fn bytes(&self) -> usize {
         self.outcomes.iter().map(FetchOutcome::bytes).sum()
     }
@@ -167,6 +197,7 @@ impl ClientRequests {
             now: false,
             gone: Vec::new(),
             skipped,
+            file_reads: BTreeMap::new(),
         };
         self.fetches.insert(number, pending);
         self.fetch_calls.insert(call, number);
@@ -353,6 +384,7 @@ impl ClientRequests {
                 Some(Ok(read)) => {
                     self.reads_ahead.follow(context, &pending.slice.items[place], &read);
                     rest = Some(Rest::of(&read));
+                    pending.file_reads.insert(place, (read.data.len(), read.next_offset));
                     outcome.records = vec![read.data];
                 }
                 // The segment was deleted meanwhile. Read the item again; its offset is then below the log
@@ -446,7 +478,7 @@ impl ClientRequests {
                 }
             }
         }
-        context.metrics.bytes_out.add(pending.bytes() as u64);
+        pending.count_out(context);
         context.reply(pending.call, Reply::Fetch(pending.outcomes));
     }
 

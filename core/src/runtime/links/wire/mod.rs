@@ -14,6 +14,7 @@
 //! kind 9  DiskLow     no part; one frame for each shard
 //! kind 10 LogStart    group = the Raft group; one part: offset i64
 //! kind 11 Cached      one part, per report: group, peer, index, term: u64 each; only Raft groups of the target shard
+//! kind 12, 13         see `relay.rs`
 //! ```
 //!
 //! Invariant: input from the network is not trusted. A frame that does not have exactly this layout is

@@ -1,0 +1,57 @@
+//! chronik's tagged field about a node's recent activity in a DescribeLogDirs response ([`tags::ACTIVITY`]).
+//!
+//! Runs on the connection's shard; each shard reports its own partitions.
+
+use std::cmp::Reverse;
+
+use chronik_net::codec::messages::DescribeLogDirsResponse;
+use chronik_net::codec::tags;
+use chronik_security::acl::{Operation, ResourceType};
+
+use crate::activity::{BusyPartition, NodeActivity};
+use crate::handlers::context::HandlerContext;
+use crate::security::access::Access;
+use crate::shard::message::{Reply, Request};
+use crate::shard::report::BUSIEST_MAX;
+
+/// Adds the field to a response.
+pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mut DescribeLogDirsResponse) {
+    let is_visible = |topic: &str| access.sees(Operation::Describe, ResourceType::Topic, topic);
+    let asked: Vec<_> = context
+        .router
+        .shards()
+        .map(|shard| (shard, context.router.ask(shard, Request::Activity).1))
+        .collect();
+    let mut report =
+        NodeActivity { version: env!("CARGO_PKG_VERSION").to_owned(), ..NodeActivity::default() };
+    for (shard, reply) in asked {
+        let Some(Reply::Activity(totals, busiest)) = reply.await else { continue };
+        report.replicas += totals.partitions;
+        report.leaders += totals.leaders;
+        report.log_bytes += totals.log_bytes;
+        report.offline += totals.offline;
+        report.under_replicated += totals.under_replicated;
+        report.under_min_isr += totals.under_min_isr;
+        let visible = busiest.into_iter().filter(|(name, _)| is_visible(&name.topic));
+        report.busiest.extend(visible.map(|(name, [bytes_in, bytes_out])| BusyPartition {
+            topic: name.topic.to_string(),
+            partition: name.index,
+            shard: shard.0,
+            bytes_in,
+            bytes_out,
+        }));
+    }
+    report.busiest.sort_by_key(|one| Reverse(one.bytes_in + one.bytes_out));
+    report.busiest.truncate(BUSIEST_MAX);
+    for topic in context.router.snapshot().topics.values() {
+        if !topic.is_internal() && is_visible(&topic.name) {
+            report.topics += 1;
+            report.partitions += topic.partitions.len();
+        }
+    }
+    report.connections = context.of_all.iter().map(|shard| shard.connections.get()).sum();
+    report.samples = context.history.samples();
+    response
+        .unknown_tagged_fields
+        .extend(serde_json::to_vec(&report).map(|json| (tags::ACTIVITY, json.into())));
+}

@@ -1,0 +1,74 @@
+//! Serves the Kafka requests of a console, which arrive without a socket (`runtime/links/relay.rs`).
+//!
+//! Runs on any shard. Each request gets a connection state of its own, and passes through [`dispatch`] like a
+//! client's request. ACLs, quotas and the audit log therefore apply without a second copy of their rules.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use bytes::{Bytes, BytesMut};
+use chronik_net::connection::ConnectionInfo;
+use chronik_net::rt::event::oneshot;
+use chronik_net::rt::executor::spawn;
+use chronik_security::principal::Principal;
+
+use super::context::{Connection, HandlerContext};
+use super::dispatch::{Done, Outcome, Started, dispatch};
+use crate::runtime::links::relay::{RelayResponse, RelayResult, Relayed, Serve};
+use crate::security::identity::Identity;
+
+/// Maximum number of relayed requests that a shard serves at once.
+const IN_FLIGHT_MAX: usize = 64;
+
+/// The name of the connection's listener for the metrics and security settings, which no real listener can have.
+const NO_LISTENER: &str = "";
+
+/// Returns the handler of relayed requests for a shard.
+pub fn server(context: &Rc<HandlerContext>) -> Serve {
+    let (context, in_flight) = (Rc::downgrade(context), Rc::new(Cell::new(0)));
+    Box::new(move |request, done| {
+        let Some(context) = context.upgrade().filter(|_| in_flight.get() < IN_FLIGHT_MAX) else {
+            return done(Err("the node is serving too many console requests".to_owned()));
+        };
+        let in_flight = in_flight.clone();
+        in_flight.set(in_flight.get() + 1);
+        spawn(async move {
+            done(serve(&context, request).await);
+            in_flight.set(in_flight.get() - 1);
+        });
+    })
+}
+
+async fn serve(context: &Rc<HandlerContext>, request: Relayed) -> RelayResult {
+    let peer = SocketAddr::new(request.from, 0);
+    let info = ConnectionInfo { id: 0, peer, local: peer, listener: NO_LISTENER.into() };
+    let mut connection = Connection::new(&info, &context.security);
+    connection.listener = request.listener.into();
+    connection.client.certified(Identity::of_certificate(Principal::user(&request.user), None));
+    let (sender, deferred) = oneshot();
+    let done = move || -> Done { Box::new(move |outcome| sender.send(outcome)) };
+    let outcome = match dispatch(context, &mut connection, BytesMut::from(request.frame), done) {
+        Started::Ended(outcome) => outcome,
+        Started::Later(later) => later.await,
+        Started::Deferred => deferred.await.unwrap_or(Outcome::Close),
+    };
+    let (frame, mute_ms) = match outcome {
+        Outcome::Reply(frame) | Outcome::ReplyThenClose(frame, _) => (frame, 0),
+        Outcome::ReplyThenMute(frame, mute_ms) => (frame, mute_ms),
+        Outcome::Refuse(reason) => return Err(reason.to_owned()),
+        Outcome::NoReply | Outcome::Close => return Err("the node rejected the request".to_owned()),
+    };
+    let mute_ms = u32::try_from(mute_ms.max(connection.mute_ms)).unwrap_or(u32::MAX);
+    Ok(RelayResponse { slices: cut_off(frame.into_slices(), request.bytes_max as usize), mute_ms })
+}
+
+/// Returns the first `bytes_max` bytes of the slices, without copying.
+fn cut_off(mut slices: Vec<Bytes>, mut bytes_max: usize) -> Vec<Bytes> {
+    slices.retain_mut(|slice| {
+        slice.truncate(bytes_max);
+        bytes_max -= slice.len();
+        !slice.is_empty()
+    });
+    slices
+}

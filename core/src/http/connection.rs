@@ -1,0 +1,207 @@
+//! Serves one plaintext or TLS connection, on the thread of its port.
+//!
+//! Invariant: whenever the connection waits for its client, it has a deadline.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::future::or;
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Body, Incoming};
+use hyper::header::TRANSFER_ENCODING;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_rustls::TlsAcceptor;
+
+use super::{Activity, Port, Request, Response, Visitor};
+
+/// Time within which the TLS handshake and the head of the first request must arrive.
+const FIRST_REQUEST: Duration = Duration::from_secs(5);
+
+/// Time within which a client must send a request body, or read a response and send its next request.
+const CLIENT_TURN: Duration = Duration::from_secs(10);
+
+/// Size up to which a request body does not count against the port's budget, so that large uploads cannot delay a
+/// login.
+const SMALL_BODY_BYTES: u32 = 8 << 10;
+
+/// After the last response, remaining client input is read and discarded, up to these limits of time and size.
+/// Closing with unread input would reset the connection, and the client's kernel could then discard the response
+/// (RFC 9112, section 9.6).
+const LINGER: Duration = Duration::from_millis(500);
+const LINGER_BYTES_MAX: u64 = 4 << 20;
+
+/// The type of the first record of every TLS connection.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+/// Maximum number of headers in a request.
+const HEADERS_MAX: usize = 256;
+
+/// Serves a connection until it ends. An error closes only this connection.
+pub(super) async fn serve(port: &Port, socket: TcpStream, client: SocketAddr, activity: &Activity) {
+    let _ = socket.set_nodelay(true);
+    let deadline = Instant::now() + FIRST_REQUEST;
+    let visitor = Visitor { address: client.ip(), certificates: None };
+    let mut connection =
+        Connection { port, visitor, activity, has_request: Cell::new(false), rejection: None };
+    let Some(config) = port.site.tls() else { return connection.run(socket, deadline).await };
+    let mut first = [0];
+    let Ok(Ok(1)) = timeout_at(deadline, socket.peek(&mut first)).await else { return };
+    if first != [HANDSHAKE_RECORD] {
+        port.site.handshake_finished(false);
+        connection.rejection = Some("this port requires HTTPS: use https://");
+        return connection.run(socket, deadline).await;
+    }
+    match timeout_at(deadline, TlsAcceptor::from(config).accept(socket).into_fallible()).await {
+        Ok(Ok(stream)) => {
+            port.site.handshake_finished(true);
+            connection.visitor.certificates = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
+            connection.run(Box::new(stream), deadline).await;
+        }
+        Ok(Err((error, socket))) => {
+            tracing::debug!(%client, %error, "TLS handshake of an HTTP connection failed");
+            if error.kind() == std::io::ErrorKind::InvalidData {
+                port.site.handshake_finished(false);
+                close(socket, b"").await;
+            }
+        }
+        Err(_) => {}
+    }
+}
+
+struct Connection<'a> {
+    port: &'a Port,
+    visitor: Visitor,
+    activity: &'a Activity,
+    has_request: Cell<bool>,
+    /// The reason with which every request gets 400.
+    rejection: Option<&'static str>,
+}
+
+impl Connection<'_> {
+    async fn run(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, first_deadline: Instant) {
+        let limits = self.port.limits;
+        let service = service_fn(|request| {
+            Box::pin(async move { Ok::<_, Infallible>(self.handle(request).await.map(Full::new)) })
+        });
+        let served = http1::Builder::new()
+            .max_buf_size(limits.head_bytes)
+            .max_headers(HEADERS_MAX)
+            .keep_alive(limits.keeps_alive && self.rejection.is_none())
+            .half_close(true)
+            .title_case_headers(true)
+            .serve_connection(TokioIo::new(&mut stream), service)
+            .without_shutdown();
+        // hyper has already responded to a malformed request, so its error needs no handling.
+        let ended = async {
+            let _ = served.await;
+            false
+        };
+        let is_late = or(ended, self.expiry(first_deadline)).await;
+        let last = if is_late && !self.has_request.get() { self.timed_out() } else { Vec::new() };
+        close(stream, &last).await;
+    }
+
+    /// Returns the bytes of a 408 response, because hyper cannot respond without a request.
+    fn timed_out(&self) -> Vec<u8> {
+        let (head, body) = self.port.site.reject(408, "the request did not arrive in time").into_parts();
+        let mut bytes =
+            format!("HTTP/1.1 408 Request Timeout\r\nContent-Length: {}\r\n", body.len()).into_bytes();
+        for (name, value) in &head.headers {
+            bytes.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+        }
+        [&bytes[..], b"Connection: close\r\n\r\n", &body].concat()
+    }
+
+    /// Resolves to true once the client has missed its deadline.
+    async fn expiry(&self, mut deadline: Instant) -> bool {
+        loop {
+            sleep_until(deadline).await;
+            deadline = self.activity.since.get().unwrap_or_else(Instant::now) + CLIENT_TURN;
+            if !self.has_request.get() || deadline <= Instant::now() {
+                return true;
+            }
+        }
+    }
+
+    async fn handle(&self, request: hyper::Request<Incoming>) -> Response {
+        self.has_request.set(true);
+        self.activity.since.set(Some(Instant::now()));
+        let handled = self.try_handle(request).await;
+        self.activity.since.set(Some(Instant::now()));
+        handled.unwrap_or_else(|(status, reason)| self.port.site.reject(status, reason))
+    }
+
+    async fn try_handle(&self, request: hyper::Request<Incoming>) -> Result<Response, (u16, &'static str)> {
+        const STOPPING: (u16, &str) = (503, "the server is stopping");
+        let (port, (head, body)) = (self.port, request.into_parts());
+        if let Some(reason) = self.rejection {
+            return Err((400, reason));
+        }
+        // hyper applies its limit only to a head that is still incomplete.
+        let header_bytes: usize =
+            head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        if header_bytes + head.uri.path_and_query().map_or(0, |target| target.as_str().len())
+            > port.limits.head_bytes
+        {
+            return Err((431, "the request headers are too long"));
+        }
+        let (mut whole, mut _budget) = (Bytes::new(), None);
+        if port.limits.body_bytes > 0 {
+            let length = body.size_hint().exact().filter(|_| !head.headers.contains_key(TRANSFER_ENCODING));
+            let length =
+                length.ok_or((411, "a request body needs Content-Length and no Transfer-Encoding"))?;
+            let length =
+                u32::try_from(length).ok().filter(|length| *length as usize <= port.limits.body_bytes);
+            let length = length.ok_or((413, "the request body is too large"))?;
+            if length > SMALL_BODY_BYTES {
+                _budget = Some(port.bodies.acquire_many(length).await.map_err(|_| STOPPING)?);
+            }
+            whole = body.collect().await.map_err(|_| (400, "the request body is incomplete"))?.to_bytes();
+        }
+        self.activity.since.set(None);
+        let worker = Arc::new(port.workers.clone().acquire_owned().await.map_err(|_| STOPPING)?);
+        self.activity.unsent.replace(Arc::downgrade(&worker));
+        let (site, visitor, request) =
+            (port.site.clone(), self.visitor.clone(), Request::from_parts(head, whole));
+        let respond = move || {
+            let (begun, response) = (Instant::now(), site.respond(&request, &visitor));
+            let (path, status) = (request.uri().path(), response.status().as_u16());
+            tracing::debug!(path, status, millis = begun.elapsed().as_millis() as u64, "HTTP request");
+            response.map(|body| Bytes::from_owner(Unsent { body, _worker: worker }))
+        };
+        spawn_blocking(respond).await.map_err(|_| STOPPING)
+    }
+}
+
+/// A response body that occupies its worker slot until it has been sent, which limits the memory of responses.
+struct Unsent {
+    body: Bytes,
+    _worker: Arc<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+/// Sends `last`, shuts down the write side, and waits briefly for the client to close.
+async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin, last: &[u8]) {
+    let closing = async {
+        stream.write_all(last).await?;
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
+    };
+    let _ = timeout(LINGER, closing).await;
+}

@@ -1,0 +1,237 @@
+//! The frame around every page, and the parts that pages are built from. Pure.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use maud::{DOCTYPE, Markup, html};
+
+use super::format::count;
+use super::login::User;
+use super::params::Params;
+use super::visit::Problem;
+
+pub(super) const READ_ONLY: &str = "This console is read-only (console.read_only).";
+
+/// Number of rows on one page of a list.
+const ROWS_PER_PAGE: usize = 50;
+
+/// The entries of the navigation: path, name, and the outline of the icon.
+const SECTIONS: [(&str, &str, &str); 7] = [
+    ("/", "Cluster", "M2 10h3l2.5-6 5 12 2.5-6h3"),
+    ("/topics", "Topics", "M10 3l7 3.5-7 3.5-7-3.5zM3 10l7 3.5 7-3.5M3 13.5l7 3.5 7-3.5"),
+    (
+        "/groups",
+        "Groups",
+        "M7.5 9a2.75 2.75 0 100-5.5 2.75 2.75 0 000 5.5zM2.5 16.5c0-3 2-4.5 5-4.5s5 1.5 5 4.5M13 3.8a2.7 2.7 0 010 5M15 12.5c1.6.6 2.5 2 2.5 4",
+    ),
+    ("/transactions", "Transactions", "M3 7h13l-3-3M17 13H4l3 3"),
+    ("/security", "Users and ACLs", "M10 2.5l6 2v5c0 4-2.5 6.5-6 8-3.5-1.5-6-4-6-8v-5zM7.5 10l2 2 3-4"),
+    ("/mirrors", "Mirrors", "M7 7h10v10H7zM13 7V3H3v10h4"),
+    ("/tiering", "Tiered storage", "M6 15.5a3.5 3.5 0 01-.6-6.95 4.8 4.8 0 019.4.5A3.25 3.25 0 0114.5 15.5z"),
+];
+
+/// The content of a page.
+pub(super) struct Page {
+    title: String,
+    /// The line with the heading, and any tabs.
+    head: Markup,
+    body: Markup,
+}
+
+impl Page {
+    /// Creates a page. `beside` is shown next to the heading, and `below` under it.
+    pub(super) fn new(title: &str, beside: &Markup, below: &Markup, body: Markup) -> Self {
+        let head = html! { header.heading { h1 { (title) } div.actions { (beside) } } (below) };
+        Self { title: title.to_owned(), head, body }
+    }
+
+    /// Creates a page that has only a title above its body.
+    pub(super) fn titled(title: &str, body: Markup) -> Self {
+        Self::new(title, &html! {}, &html! {}, body)
+    }
+
+    /// Creates the page that is shown when the requested one has failed.
+    pub(super) fn failed() -> Self {
+        Self::titled("This page cannot be shown", html! {})
+    }
+}
+
+/// The surroundings of a page.
+pub(super) struct Frame<'a> {
+    /// The path of the navigation entry that is current.
+    pub(super) section: &'a str,
+    pub(super) user: &'a User,
+    pub(super) token: &'a str,
+    pub(super) node: i32,
+    pub(super) is_read_only: bool,
+    pub(super) warnings: &'a BTreeSet<String>,
+    pub(super) failure: Option<&'a Problem>,
+}
+
+impl Frame<'_> {
+    pub(super) fn around(&self, page: &Page) -> Markup {
+        let body = html! {
+            div.app {
+                aside.side {
+                    a.brand href="/" { (brand()) }
+                    nav aria-label="Sections" {
+                        @for (path, name, outline) in SECTIONS {
+                            a href=(path) aria-current=[(path == self.section).then_some("page")] {
+                                svg viewBox="0 0 20 20" aria-hidden="true" { path d=(outline) {} }
+                                (name)
+                            }
+                        }
+                    }
+                    div.account {
+                        span.user { (self.user.identity.principal) }
+                        span { "Node " (self.node) @if self.is_read_only { " · read-only" } }
+                        @if self.user.session.is_some() {
+                            form method="post" action="/logout" {
+                                input type="hidden" name="token" value=(self.token);
+                                button { "Log out" }
+                            }
+                        }
+                    }
+                }
+                main {
+                    (page.head)
+                    div #warnings {
+                        @if let Some(failure) = self.failure { p.banner.bad role="alert" { (failure.text) } }
+                        @for warning in self.warnings { p.banner.warn { (warning) } }
+                    }
+                    (page.body)
+                }
+            }
+        };
+        document(&page.title, &body)
+    }
+}
+
+/// Returns a page without navigation, for a visitor who is not known yet.
+pub(super) fn bare(title: &str, content: &Markup) -> Markup {
+    document(title, &html! { main.bare { div.brand { (brand()) } section.card { (content) } } })
+}
+
+/// Returns the content of an error page without navigation.
+pub(super) fn problem(problem: &Problem) -> Markup {
+    html! { h1 { "Error " (problem.status) } p { (problem.text) } }
+}
+
+fn brand() -> Markup {
+    html! { img src="/assets/icon.svg" alt="" width="26" height="26"; "chronik" }
+}
+
+fn document(title: &str, body: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " · chronik" }
+                link rel="icon" href="/assets/icon.svg";
+                link rel="stylesheet" href="/assets/console.css";
+                script src="/assets/console.js" defer {}
+            }
+            body { (body) }
+        }
+    }
+}
+
+/// Returns a table that scrolls sideways on a narrow screen. A column whose name starts with `#` holds numbers.
+pub(super) fn table(label: &str, columns: &[&str], rows: &Markup) -> Markup {
+    html! {
+        div.table tabindex="0" role="region" aria-label=(label) {
+            table {
+                thead { tr { @for column in columns {
+                    th.num[column.starts_with('#')] scope="col" { (column.trim_start_matches('#')) }
+                } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+/// Returns a row of figures, each with its name.
+pub(super) fn figures(figures: &[(&str, &dyn maud::Render)]) -> Markup {
+    html! { dl.figures { @for (name, value) in figures { div { dt { (name) } dd { (value.render()) } } } } }
+}
+
+/// Returns the placeholder of a list without rows.
+pub(super) fn empty(title: &str, advice: &Markup) -> Markup {
+    html! { section.card.empty { h2 { (title) } p { (advice) } } }
+}
+
+/// The meaning of a badge's colour.
+#[derive(Clone, Copy)]
+pub(super) enum Tone {
+    Good,
+    Warn,
+    Bad,
+    Plain,
+}
+
+pub(super) fn badge(tone: Tone, text: impl Display) -> Markup {
+    let class = ["good", "warn", "bad", "plain"][tone as usize];
+    html! { span class={ "badge " (class) } { (text.to_string()) } }
+}
+
+/// Returns the confirmation of a change.
+pub(super) fn done(text: &str) -> Markup {
+    html! { p.banner.good role="status" { (text) } }
+}
+
+/// Returns tabs with these links and names.
+pub(super) fn tabs(tabs: &[(String, &str)], current: &str) -> Markup {
+    html! {
+        nav.tabs aria-label="Tabs" {
+            @for (link, name) in tabs { a href=(link) aria-current=[(*name == current).then_some("page")] { (name) } }
+        }
+    }
+}
+
+/// Returns a menu with these values and names.
+pub(super) fn menu(params: &Params, name: &str, options: &[(&str, &str)]) -> Markup {
+    html! {
+        select name=(name) {
+            @for (value, text) in options { option value=(value) selected[params.get(name) == *value] { (text) } }
+        }
+    }
+}
+
+/// Returns the form that filters a list by the parameter `q`, with further fields.
+pub(super) fn filter(params: &Params, label: &str, more: &Markup) -> Markup {
+    html! {
+        form.toolbar role="search" {
+            input.grow type="search" name="q" value=(params.get("q")) placeholder=(label) aria-label=(label);
+            (more)
+            button { "Filter" }
+        }
+    }
+}
+
+/// Returns the test for the filter of a list, which ignores case.
+pub(super) fn matcher(params: &Params) -> impl Fn(&str) -> bool + use<> {
+    let wanted = params.get("q").trim().to_lowercase();
+    move |name| wanted.is_empty() || name.to_lowercase().contains(&wanted)
+}
+
+/// Keeps the rows of the requested page, and returns the links to the other pages. The links keep the parameters in
+/// `kept`.
+pub(super) fn paginate<T>(rows: &mut Vec<T>, params: &Params, kept: &[&str]) -> Markup {
+    let (total, last) = (rows.len(), rows.len().div_ceil(ROWS_PER_PAGE).max(1));
+    let page = params.get("page").parse().unwrap_or(1).clamp(1, last);
+    let skipped = (page - 1) * ROWS_PER_PAGE;
+    rows.truncate(skipped + ROWS_PER_PAGE);
+    rows.drain(..skipped);
+    let link = |page: usize| params.link(kept, &[("page", &page.to_string())]);
+    html! {
+        @if last > 1 {
+            div.pager {
+                span { (count(skipped + 1)) "–" (count(skipped + rows.len())) " of " (count(total)) }
+                @if page > 1 { a.button href=(link(page - 1)) rel="prev" { "Previous" } }
+                @if page < last { a.button href=(link(page + 1)) rel="next" { "Next" } }
+            }
+        }
+    }
+}

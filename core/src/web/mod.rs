@@ -1,0 +1,201 @@
+//! The web console: pages that are rendered on the server, on a port of their own (core/docs/console.md).
+//!
+//! ```text
+//! request ─▶ guard.rs (Host, Origin) ─▶ login.rs (user) ─▶ pages/ ─▶ queries.rs ─▶ tunnel.rs ─▶ a shard's dispatch
+//! ```
+//! Runs on the worker threads of an [`http::Server`](Server), at a lower priority than the shards. `layout.rs`,
+//! `format.rs` and `charts.rs` build the HTML, `records/` reads records, and `sessions.rs` remembers logins.
+//!
+//! Invariants:
+//! - A page learns about the cluster, and changes it, only through Kafka requests in the name of the user. The
+//!   console has no authorization rules, and opens no network connection.
+//! - Text from outside reaches a page only through `maud`, which escapes it.
+//! - GET changes nothing. Every page has a deadline.
+
+mod charts;
+mod format;
+mod guard;
+mod layout;
+mod login;
+mod pages;
+mod params;
+mod queries;
+mod records;
+mod sessions;
+mod tunnel;
+mod visit;
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use chronik_net::acceptor::BoundListener;
+use chronik_net::rt::mailbox::Sender;
+use hyper::Method;
+use rustls::ServerConfig;
+
+use self::layout::{Frame, Page};
+use self::login::User;
+use self::params::Params;
+use self::records::Searches;
+use self::sessions::Sessions;
+use self::tunnel::Throttles;
+use self::visit::{Problem, Visit};
+use crate::admin::Protection;
+use crate::config::server::console::ConsoleConfig;
+use crate::http::{Limits, Request, Response, Server, Site, Visitor};
+use crate::metadata::snapshot::Snapshot;
+use crate::runtime::pump::MailboxItem;
+
+/// The head has room for a bearer token, or for the position of a search in a thousand partitions.
+const LIMITS: Limits =
+    Limits { head_bytes: 60 << 10, body_bytes: 1 << 20, workers: 16, keeps_alive: true, niceness: 10 };
+
+/// The files that pages refer to: path, media type and content.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/assets/console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
+    ("/assets/console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("/assets/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+/// The parts of a running node that the console needs to send Kafka requests.
+#[derive(Debug)]
+pub(crate) struct NodeHandle {
+    /// The mailbox of the shard that takes the console's requests.
+    pub(crate) shard: Sender<MailboxItem>,
+    /// The published metadata, from which passwords are verified.
+    pub(crate) snapshot: Arc<ArcSwap<Snapshot>>,
+    /// The name of the Kafka listener whose addresses the pages show.
+    pub(crate) listener: String,
+}
+
+/// The running console. Dropping it closes the port.
+pub struct Console {
+    state: Arc<State>,
+    url: String,
+    _server: Server,
+}
+
+impl Console {
+    /// Starts serving on a bound port. Until [`Console::opens`] is called, every page says that the node is starting.
+    ///
+    /// # Errors
+    /// If the thread or its event loop cannot be created.
+    pub(crate) fn start(
+        listener: BoundListener,
+        config: ConsoleConfig,
+        protection: Protection,
+    ) -> io::Result<Self> {
+        let url = format!("{}://{}", if protection.has_tls() { "https" } else { "http" }, listener.address());
+        let state = Arc::new(State {
+            config,
+            protection,
+            node: OnceLock::new(),
+            sessions: Sessions::default(),
+            searches: Searches::default(),
+            throttles: Arc::default(),
+        });
+        Ok(Self { _server: Server::start(listener, state.clone())?, state, url })
+    }
+
+    /// Starts showing the cluster, and logs the console's address.
+    pub(crate) fn opens(&self, node: NodeHandle) {
+        self.state.node.get_or_init(|| Arc::new(node));
+        tracing::info!("open the console at {}", self.url);
+    }
+}
+
+/// The state that the console's threads share.
+struct State {
+    config: ConsoleConfig,
+    protection: Protection,
+    /// Empty until the node accepts clients.
+    node: OnceLock<Arc<NodeHandle>>,
+    sessions: Sessions,
+    searches: Searches,
+    throttles: Arc<Throttles>,
+}
+
+impl Site for State {
+    fn limits(&self) -> Limits {
+        LIMITS
+    }
+
+    fn tls(&self) -> Option<Arc<ServerConfig>> {
+        self.protection.tls()
+    }
+
+    fn respond(&self, request: &Request, visitor: &Visitor) -> Response {
+        self.try_respond(request, visitor)
+            .unwrap_or_else(|problem| self.reject(problem.status, &problem.text))
+    }
+
+    fn reject(&self, status: u16, reason: &str) -> Response {
+        guard::html(status, layout::bare("Error", &layout::problem(&Problem::new(status, reason))))
+    }
+}
+
+impl State {
+    fn try_respond(&self, request: &Request, visitor: &Visitor) -> Result<Response, Problem> {
+        guard::check(request, &self.config.hosts)?;
+        let (path, is_post) = (request.uri().path(), request.method() == Method::POST);
+        if let Some((_, media_type, content)) = ASSETS.iter().find(|asset| asset.0 == path && !is_post) {
+            return Ok(guard::response(200, media_type, *content));
+        }
+        let node =
+            self.node.get().ok_or_else(|| Problem::new(503, "The node is starting. Reload in a moment."))?;
+        let params = Params::of(request);
+        if path == login::PATH {
+            return self.login_page(request, visitor, node, &params);
+        }
+        let Some(user) = self.user_of(request, visitor, node)? else { return Ok(login::redirect(request)) };
+        if is_post {
+            self.sessions.check_token(&user.token_subject(), params.get("token"))?;
+            if path == "/logout" {
+                return Ok(self.log_out(request, &user, node));
+            }
+        }
+        Ok(self.show(request, visitor, node, &user, params))
+    }
+
+    /// Carries out the action of a POST, or renders a page. If an action fails, its page is shown again with the
+    /// reason and with the values that the user has entered.
+    fn show(
+        &self,
+        request: &Request,
+        visitor: &Visitor,
+        node: &Arc<NodeHandle>,
+        user: &User,
+        params: Params,
+    ) -> Response {
+        let route = pages::route(request.uri().path());
+        let mut visit = Visit::new(self, node, user, visitor.address, params, route.topic);
+        let mut failure = None;
+        if request.method() == Method::POST {
+            let done = match route.action {
+                None => Err(Problem::new(405, "This page has no form.")),
+                Some(_) if self.config.is_read_only => Err(Problem::new(403, layout::READ_ONLY)),
+                Some(action) => visit.change(action),
+            };
+            match done {
+                Ok(location) => return guard::redirect(&location),
+                Err(problem) => failure = Some(problem),
+            }
+        }
+        let page = (route.page)(&mut visit).unwrap_or_else(|problem| {
+            visit.failure = Some(problem);
+            Page::failed()
+        });
+        let failure = failure.or(visit.failure);
+        let frame = Frame {
+            section: route.section,
+            user,
+            token: &visit.token,
+            node: node.snapshot.load().node.0,
+            is_read_only: self.config.is_read_only,
+            warnings: &visit.warnings,
+            failure: failure.as_ref(),
+        };
+        guard::html(failure.as_ref().map_or(200, |problem| problem.status), frame.around(&page))
+    }
+}
