@@ -62,6 +62,7 @@ pub mod subject;
 pub mod toolchain;
 pub mod topics;
 pub mod transactions;
+pub mod web;
 pub mod wire;
 pub mod workload;
 

@@ -109,12 +109,25 @@ impl ReferenceKafka {
         let (plugin, root) = (toolchain::tiered_storage_plugin(), directory.display().to_string());
         let places =
             [("remote.log.storage.manager.class.path", &*plugin), ("rsm.config.storage.root", &root)];
-        Self::start_as_released(1, &[&TIERED[..], &places, configs].concat())
+        Self::start_from(
+            toolchain::tiered_storage_broker(),
+            1,
+            &RELEASED,
+            &[&TIERED[..], &places, configs].concat(),
+        )
     }
 
     fn start_nodes(count: usize, jvm: &'static [&'static str], configs: &[(&str, &str)]) -> Self {
+        Self::start_from(toolchain::java_libraries(), count, jvm, configs)
+    }
+
+    fn start_from(
+        libraries: String,
+        count: usize,
+        jvm: &'static [&'static str],
+        configs: &[(&str, &str)],
+    ) -> Self {
         let only_one = lock::acquire("reference-kafka");
-        let libraries = toolchain::java_libraries();
         let directory = paths::scratch("reference-kafka");
         let ports: Vec<(u16, u16)> = (0..count).map(|_| (free_port(), free_port())).collect();
         let nodes = ports.iter().map(|(port, _)| Node { process: None, port: *port }).collect();

@@ -46,7 +46,7 @@ pub enum Toolchain {
     Node,
     /// kcat, installed as an operating system package.
     Kcat,
-    /// Chromium, installed as an operating system package. It renders the output of `chronik-bench --report`.
+    /// Chromium, installed as an operating system package. It renders the web console and benchmark reports.
     Chromium,
     /// Prometheus and `promtool`, unpacked from their Debian package.
     Prometheus,
@@ -90,7 +90,7 @@ impl Toolchain {
             Toolchain::Java => set_up_java(),
             Toolchain::Registry => set_up_registry(),
             Toolchain::Go => set_up_go(),
-            Toolchain::Node => set_up_node(),
+            Toolchain::Node => set_up_npm("node"),
             Toolchain::Prometheus => set_up_prometheus(),
             Toolchain::Kcat => self.run(Command::new("kcat").arg("-V"), INSTALL_PACKAGE),
             Toolchain::Chromium => self.run(Command::new("chromium").arg("--version"), INSTALL_PACKAGE),
@@ -180,6 +180,14 @@ pub fn node_modules() -> PathBuf {
     paths::clients().join("node/node_modules")
 }
 
+/// Returns the directory of the npm packages that drive Chromium, which are installed on first use.
+#[must_use]
+pub fn browser_modules() -> PathBuf {
+    let _guard = lock::acquire("setup-browser");
+    set_up_npm("browser");
+    paths::clients().join("browser/node_modules")
+}
+
 /// Returns the path of `prometheus` or `promtool`. A program on `PATH` is used unless there is an unpacked one.
 #[must_use]
 pub fn prometheus(program: &str) -> PathBuf {
@@ -218,14 +226,24 @@ pub fn kubernetes() -> PathBuf {
 /// Returns the class path of Aiven's tiered storage plug-in for Kafka, which is downloaded on first use.
 #[must_use]
 pub fn tiered_storage_plugin() -> String {
-    let (directory, _guard) =
-        (paths::clients().join("tiered-storage"), lock::acquire("setup-tiered-storage"));
-    let pom = paths::client_source("java").join("tiered-pom.xml");
+    jars_of("tiered-pom.xml", "tiered-storage", &["-DexcludeGroupIds=org.apache.kafka,org.slf4j"])
+}
+
+/// Returns the class path of the newest Kafka broker that can load that plug-in, which is downloaded on first use.
+#[must_use]
+pub fn tiered_storage_broker() -> String {
+    jars_of("tiered-broker-pom.xml", "tiered-broker", &[])
+}
+
+/// Downloads the dependencies of a Maven project into the directory `name`, and returns their class path.
+fn jars_of(pom: &str, name: &str, options: &[&str]) -> String {
+    let (directory, _guard) = (paths::clients().join(name), lock::acquire(&format!("setup-{name}")));
+    let pom = paths::client_source("java").join(pom);
     let wanted = contents(std::slice::from_ref(&pom));
     if !up_to_date(&directory, &wanted) {
         let mut maven = Command::new("mvn");
         maven.args(["-q", "-B", "-f"]).arg(&pom).arg(COPY_DEPENDENCIES).arg("-DincludeScope=runtime");
-        maven.arg("-DexcludeGroupIds=org.apache.kafka,org.slf4j");
+        maven.args(options);
         Toolchain::Java.run(
             maven.arg(format!("-DoutputDirectory={}", directory.display())),
             "install Maven (Debian: maven)",
@@ -389,9 +407,10 @@ fn set_up_go() {
     stamp(&directory, &wanted);
 }
 
-fn set_up_node() {
-    let files = sources(&paths::client_source("node"), &[".json"]);
-    let directory = paths::clients().join("node");
+/// Installs the npm packages that `tests/clients/NAME` lists.
+fn set_up_npm(name: &str) {
+    let files = sources(&paths::client_source(name), &[".json"]);
+    let directory = paths::clients().join(name);
     let wanted = contents(&files);
     if up_to_date(&directory, &wanted) {
         return;

@@ -114,12 +114,17 @@ fn on_demand_fresh_seeds_of_tiered_storage() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn tiered_storage_survives_all_other_faults() {
-    let reports =
-        [111, 114].map(|seed| run(&RunPlan::with_tiering(seed)).unwrap_or_else(|why| panic!("{why}")));
-    for name in ["objects read", "objects deleted", "runs of objects", "object lists cleared", "store outage"]
-    {
-        assert!(reports.iter().any(|report| report.counts.contains_key(name)), "{name}: {reports:?}");
+    let mut missing =
+        vec!["objects read", "objects deleted", "runs of objects", "object lists cleared", "store outage"];
+    // The first seeds are known to suffice. A change to the broker may require further ones.
+    for seed in [111, 114].into_iter().chain(0..100) {
+        let report = run(&RunPlan::with_tiering(seed)).unwrap_or_else(|why| panic!("{why}"));
+        missing.retain(|name| !report.counts.contains_key(name));
+        if missing.is_empty() {
+            return chronik_tests::report(&format!("seed {seed} covers the last part of tiered storage"));
+        }
     }
+    panic!("no seed has exercised {missing:?}");
 }
 
 /// Checks that the runs of `fresh_seeds_of_outages` contain early acknowledgements and at least one permitted
@@ -141,7 +146,7 @@ const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1251, 1300, 1307, 1358, 58, 1336, 2, 4, 8
 #[ignore = "slow: run tests/run-ignored"]
 fn every_feature_meets_every_fault() {
     let (mut pairs, mut useful) = (Pairs::default(), Vec::new());
-    for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain(0..300) {
+    for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain(0..2_000) {
         let report = run(&RunPlan::mixed(seed, 3)).unwrap_or_else(|why| panic!("{why}"));
         useful.extend((pairs.add(&report) > 0).then_some(seed));
         if pairs.missing().is_empty() {

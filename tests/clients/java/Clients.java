@@ -27,6 +27,8 @@ public final class Clients {
         scenarios.put("refusals", Refusals::run);
         scenarios.put("security-tools", SecurityTools::run);
         scenarios.put("rights", Rights::run);
+        scenarios.put("verdicts", ConsoleClients::verdicts);
+        scenarios.put("all-groups", ConsoleClients::allGroups);
         scenarios.put("provider", Tokens::provider);
         scenarios.put("tokens", Tokens::run);
         scenarios.put("consumer-groups", ConsumerGroups::run);

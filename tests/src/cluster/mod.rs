@@ -47,6 +47,8 @@ pub struct Options {
     pub settings: Vec<String>,
     /// Whether traffic between nodes goes through proxies, which can block it.
     pub cuts: bool,
+    /// Whether every node has a web console, whose address is in its server log.
+    pub consoles: bool,
     /// Non-default data directories, by node id.
     pub data_dirs: BTreeMap<i32, PathBuf>,
     /// The rack of each node, by node id.
@@ -64,6 +66,7 @@ impl Default for Options {
             runtimes: Vec::new(),
             settings: vec!["replication_factor = 3".into(), "min_insync_replicas = 2".into()],
             cuts: false,
+            consoles: false,
             data_dirs: BTreeMap::new(),
             racks: BTreeMap::new(),
         }

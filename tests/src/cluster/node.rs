@@ -188,8 +188,9 @@ fn config_text(
     }
     write!(
         text,
-        "[bind]\nkafka = \"127.0.0.1:{kafka}\"\nraft = \"127.0.0.1:{raft}\"\nadmin = \"127.0.0.1:{admin}\"\n\
+        "[bind]\n{console}kafka = \"127.0.0.1:{kafka}\"\nraft = \"127.0.0.1:{raft}\"\nadmin = \"127.0.0.1:{admin}\"\n\
          [advertise]\nkafka = \"127.0.0.1:{kafka}\"\nraft = \"127.0.0.1:{advertised}\"\n[kafka]\n",
+        console = if options.consoles { "console = \"127.0.0.1:0\"\n" } else { "" },
         kafka = own.kafka,
         raft = own.raft_bound,
         admin = own.admin,

@@ -34,6 +34,7 @@ pub mod three;
 mod tiered;
 mod warm_up;
 
+pub use self::side::cpu_seconds;
 use secured::Security;
 use side::{Kind, Side};
 use std::time::Duration;

@@ -43,6 +43,8 @@ pub struct Options {
     /// A directory with two files: `keys.json`, the key set of the test OAuth issuer (named `ours`), and
     /// `secret`, the secret for delegation tokens.
     pub tokens: Option<PathBuf>,
+    /// Whether every node has a web console, whose address is in its server log. That of node 2 uses HTTPS.
+    pub consoles: bool,
 }
 
 impl Options {
@@ -51,7 +53,13 @@ impl Options {
     pub fn nodes(nodes: i32) -> Self {
         // By default, Kafka waits three seconds for more members to join a new consumer group. Tests do not
         // need that delay, because they know when their members have joined.
-        Self { nodes, kafka: vec![("group.initial.rebalance.delay.ms", "200")], log: "info", tokens: None }
+        Self {
+            nodes,
+            kafka: vec![("group.initial.rebalance.delay.ms", "200")],
+            log: "info",
+            tokens: None,
+            consoles: false,
+        }
     }
 
     /// Sets the broker config `name` on all nodes.

@@ -68,6 +68,11 @@ pub(super) fn adapt(file: &Path, ports: Ports, options: &Options) {
         adapted = adapted.replace("[users]\n", &format!("[users]\ntoken_secret = {secret:?}\n"));
         adapted += &format!("\n[oauth]\njwks = {keys:?}\nissuer = \"ours\"\naudience = \"kafka\"\n");
     }
+    if options.consoles {
+        adapted = adapted.replace("[bind]\n", "[bind]\nconsole = \"127.0.0.1:0\"\n");
+        adapted =
+            adapted.replace("[tls]\n", &format!("[tls]\nconsole = {}\n", text.contains("node_id = 2\n")));
+    }
     adapted += "\n[kafka]\n";
     for (name, value) in &options.kafka {
         adapted += &format!("\"{name}\" = \"{value}\"\n");

@@ -202,6 +202,10 @@ fn every_variant_is_accepted(kubernetes: &Kubernetes) {
     let flags = format!("{SECURED} --set console.enabled=true,console.service=true,console.readOnly=true");
     let console = Variant::accepted(kubernetes, &flags);
     assert_eq!(text(&console.get("Service", "chronik-console")["spec"]["sessionAffinity"]), "ClientIP");
+    let node = console.node(1);
+    assert!(node.security.console.is_some() && node.console.is_some_and(|console| console.is_read_only));
+    let local = Variant::accepted(kubernetes, "--set console.enabled=true").node(1);
+    assert!(local.console.is_some_and(|console| !console.requires_login));
 }
 
 /// Returns the page's shell block that contains `part`.

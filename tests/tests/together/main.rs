@@ -85,4 +85,5 @@ mod transaction_edges;
 mod transactions;
 mod transactions_rolling;
 mod wal_dir;
+mod web_console;
 mod write_caching;

@@ -4,6 +4,7 @@
 use chronik_tests::broker::bench_binary;
 use chronik_tests::program::{java, run};
 use chronik_tests::secured::{CLIENT_SETUPS, Listener, Options, Secured, command_as};
+use chronik_tests::web::Browser;
 use chronik_tests::{lock, paths, toolchain::Toolchain};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
@@ -74,7 +75,7 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
     jwk.common.key_id = Some("k".to_owned());
     write("keys.json", &json!({ "keys": [jwk] }).to_string());
     write("secret", "a secret that only the nodes of this test share\n");
-    let options = Options { tokens: Some(provider.path().to_owned()), ..Options::nodes(1) };
+    let options = Options { tokens: Some(provider.path().to_owned()), consoles: true, ..Options::nodes(1) };
     let cluster = Secured::start("long-token", &options);
 
     let list_as = |subject: &str, groups: Value| {
@@ -98,6 +99,10 @@ fn a_token_of_100_kb_is_accepted_and_a_subject_is_logged_as_text() {
         assert!(output.status.success(), "{output:?}");
     };
     list_as("alice", json!("g".repeat(77_000)));
+    let (browser, token) =
+        (Browser::of(|| cluster.log(1)), std::fs::read_to_string(provider.path().join("token")).unwrap());
+    browser.post("/login", &[("bearer", &token.replace('.', ".x"))]).expect(403, "is not valid");
+    browser.logged_in_with(&[("bearer", &token)]).get("/topics").expect(200, "User:alice");
     // `topic list` also requests the quorum's state, which is denied and logged.
     list_as("eve\u{202e}", Value::Null);
     let log = cluster.log(1);

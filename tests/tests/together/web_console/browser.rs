@@ -1,0 +1,129 @@
+//! The console in Chromium: a newcomer's first steps, and the look of every page, empty and full.
+//!
+//! With `CHRONIK_TEST_SCREENSHOTS=DIRECTORY`, every page is saved there in both widths and both colour schemes.
+
+use std::process::Command;
+
+use chronik_tests::broker::{self, Broker, bench_binary, server_binary};
+use chronik_tests::process::Process;
+use chronik_tests::program::{java, run};
+use chronik_tests::secured::{self, Secured, password_in};
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::topics::create;
+use chronik_tests::transactions::Writer;
+use chronik_tests::web::{Browser, chromium, encoded, url_in};
+use chronik_tests::{lock, paths, store};
+
+use super::{HOSTILE, assert_escaped};
+
+#[test]
+#[ignore = "needs Chromium, Node and kcat: run tests/run-ignored"]
+fn a_newcomer_opens_the_address_in_the_log_and_uses_the_console() {
+    let Some(mut scenario) = chromium("newcomer").filter(|_| Toolchain::Kcat.ready()) else { return };
+    let _machine = lock::machine_shared();
+    let _ports = lock::acquire("default-ports");
+    let directory = paths::scratch("web-newcomer");
+    let log = directory.path().join("server.log");
+    let start = || {
+        Process::start("chronik-server", Command::new(server_binary()).current_dir(directory.path()), &log)
+    };
+    let read_log = || std::fs::read_to_string(&log).unwrap_or_default();
+    let server = start().expect("the node starts");
+    assert_eq!(url_in(read_log), "http://127.0.0.1:9680");
+    run("newcomer", scenario.arg(url_in(read_log)).arg(server_binary()).arg(bench_binary()));
+
+    drop(server);
+    let _taken = std::net::TcpListener::bind("127.0.0.1:9680").expect("the port is free again");
+    let _server = start().expect("the node starts");
+    chronik_tests::process::eventually(
+        "the node serves clients without its console",
+        chronik_tests::web::TIMEOUT,
+        || read_log().rsplit_once("the console is off").is_some_and(|(_, later)| later.contains("ready")),
+    );
+}
+
+#[test]
+#[ignore = "needs Chromium, Node and Java: run tests/run-ignored"]
+fn every_page_is_accessible_at_both_widths_and_groups_of_all_types_show_their_members() {
+    let Some(mut scenario) = chromium("look").filter(|_| Toolchain::Java.ready()) else { return };
+    let _machine = lock::machine_shared();
+    let (source, bucket) = (Broker::start("web-look-source"), paths::scratch("web-look-bucket"));
+    let tables = format!("[mirrors.legacy]\nbootstrap = {:?}\n", source.address());
+    let options = broker::Options { tables, ..broker::Options::default().quick_groups() };
+    let flags = store::quick_flags(&format!("file://{}", bucket.path().display()));
+    let (broker, browser) =
+        super::start("web-look", flags.iter().fold(options, |options, flag| options.argument(flag)));
+    let connection = &mut broker.connect();
+    create(connection, "orders", 3, &[("retention.ms", "86400000")]);
+    create(connection, "payments", 1, &[]);
+    create(&mut source.connect(), "invoices", 2, &[]);
+    run(
+        "mirror start",
+        Command::new(server_binary()).args([
+            "mirror",
+            "start",
+            "legacy",
+            "--topic",
+            "invoices",
+            "-b",
+            &broker.address(),
+        ]),
+    );
+    let mut members = java();
+    let _members = Process::start(
+        "members",
+        members.args(["all-groups", &broker.address(), HOSTILE]),
+        &bucket.path().join("members.log"),
+    );
+    create(connection, "archive", 1, &store::TIERED);
+    for number in 1..=12 {
+        let order = format!(
+            r#"{{"order":{},"customer":"Zoë Müller","total":{number}9.90,"items":[{{"sku":"A-{number}","count":2}}],"gift":false}}"#,
+            1_000 + number
+        );
+        browser.submit(
+            "/topics/orders/send",
+            &[("key", &format!("customer-{number}")), ("value", &order), ("headers", "source=web")],
+        );
+    }
+    browser.submit("/topics/archive/send", &[("key", HOSTILE), ("value", HOSTILE)]);
+    super::commit(&broker, "audit", "orders", 1);
+    let mut writer = Writer::start(&broker, "checkout-1");
+    assert_eq!(writer.write("payments", "pending"), 0);
+    for (group, kind) in
+        [("billing", "Classic"), ("shipping", "Consumer"), ("workers", "Share"), ("totals", "Streams")]
+    {
+        let members = browser.wait_for(&format!("/group?id={group}&members=1"), "orders : 0, 1, 2");
+        assert_escaped(members.expect(200, &format!("Type {kind} Members 1")));
+        browser.wait_for("/groups", &format!("{group} Stable {kind} orders"));
+        browser
+            .post(&format!("/group/reset?id={group}"), &[("offsets", "orders:0:0")])
+            .expect(409, "has members");
+    }
+
+    let cluster = Secured::start(
+        "web-look-secured",
+        &secured::Options { consoles: true, ..secured::Options::nodes(1) },
+    );
+    cluster.add_user("billing", "secret");
+    cluster.done("acl add --allow-principal User:billing --consumer --topic orders --group billing");
+    let secured = Browser::of(|| cluster.log(1));
+    let full = "/ /topics /new-topic /topics/orders /topics/archive /topics/orders/record?offset=0 /topics/orders/send \
+        /topics/orders/partitions /topics/orders/configs?name=retention.ms&value=86400000 /topics/orders/groups /topics/orders/delete \
+        /groups /group?id=billing /group?id=workers&members=1 /group/reset?id=audit&to=end /transactions /mirrors /tiering /security/acls";
+    let full = full.split_whitespace().map(|path| format!("http://{}{path}", browser.address));
+    let empty = [
+        "/security",
+        "/security/acls",
+        "/topics",
+        "/groups",
+        "/transactions",
+        "/mirrors",
+        "/tiering",
+        "/nothing",
+    ];
+    let login = format!("http://{}/login?next={}", secured.address, encoded("/"));
+    scenario.arg(std::env::var("CHRONIK_TEST_SCREENSHOTS").unwrap_or_default());
+    scenario.arg(password_in(&cluster.admin_properties())).args(full).arg(login);
+    run("look", scenario.args(empty.map(|path| format!("http://{}{path}", secured.address))));
+}

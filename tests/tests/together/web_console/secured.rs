@@ -1,0 +1,199 @@
+//! The console of a cluster with users and ACLs: logins, sessions, the audit log, quotas, and the verdicts that
+//! Kafka's Java client gets for the same operations.
+
+use std::process::Command;
+
+use chronik_tests::lock;
+use chronik_tests::process::eventually;
+use chronik_tests::program::{java, run};
+use chronik_tests::secured::{Listener, Options, Secured, password_in};
+use chronik_tests::toolchain::Toolchain;
+use chronik_tests::web::{Browser, TIMEOUT, url_in};
+
+fn start(name: &str, nodes: i32) -> (Secured, Browser) {
+    let options =
+        Options { consoles: true, ..Options::nodes(nodes).kafka("offsets.topic.num.partitions", "3") };
+    let cluster = Secured::start(name, &options);
+    let browser = Browser::of(|| cluster.log(1));
+    (cluster, browser)
+}
+
+#[test]
+fn a_session_acts_as_its_user_on_every_node_until_the_user_changes() {
+    let _machine = lock::machine_shared();
+    let (cluster, visitor) = start("web-sessions", 3);
+    cluster.add_user("alice", "first");
+    cluster.done("topic create secret --partitions 3");
+    cluster.done("topic create open --partitions 3");
+    cluster.done("acl add --allow-principal User:alice --operation Describe --topic open");
+    assert_eq!(visitor.get("/topics?q=a").header("Location"), Some("/login?next=%2Ftopics%3Fq%3Da"));
+    visitor.post("/login", &[("user", "alice"), ("password", "wrong")]).expect(403, "is not valid");
+    assert!(cluster.log(1).lines().any(|line| line.contains("login failed") && line.contains("console")));
+
+    let alice = visitor.logged_in("alice", "first");
+    for (next, location) in [("/groups", "/groups"), ("//other.example", "/"), ("https://other.example", "/")]
+    {
+        let response = visitor.post("/login", &[("user", "alice"), ("password", "first"), ("next", next)]);
+        assert_eq!(response.header("Location"), Some(location));
+        assert!(
+            response
+                .header("Set-Cookie")
+                .is_some_and(|cookie| cookie.ends_with("; HttpOnly; SameSite=Strict"))
+        );
+    }
+    assert!(!alice.wait_for("/topics", "open In sync").expect(200, "User:alice").text().contains("secret"));
+    alice.get("/").expect(200, "need DESCRIBE permission on the cluster");
+    assert!(
+        cluster.ids().into_iter().all(|node| !cluster.log(node).contains("refused")),
+        "lists must log no denial"
+    );
+    for partition in ["0", "1", "2"] {
+        alice
+            .post("/topics/open/send", &[("partition", partition)])
+            .expect(403, "TOPIC_AUTHORIZATION_FAILED");
+    }
+    let has_line = |node, words: &[&str]| {
+        cluster.log(node).lines().any(|line| words.iter().all(|word| line.contains(word)))
+    };
+    assert!(
+        cluster
+            .ids()
+            .into_iter()
+            .all(|node| has_line(node, &["refused", "User:alice", "Produce", "127.0.0.1"]))
+    );
+
+    let admin = visitor.logged_in("admin", &password_in(&cluster.admin_properties()));
+    admin.submit("/topics/secret/send", &[("value", &"x".repeat(100_000))]);
+    admin.wait_for("/", "Traffic secret");
+    cluster.done("acl add --allow-principal User:alice --operation Describe --cluster");
+    assert!(
+        !alice.wait_for("/", "Topics 1").text().contains("secret"),
+        "the busiest partitions must obey the ACLs"
+    );
+    admin.get("/security").expect(200, "alice SCRAM-SHA-256");
+    admin.get("/security/acls?q=alice").expect(200, "2 ACLs");
+    admin.submit("/topics/secret/delete", &[("confirm", "secret")]);
+    assert!(has_line(1, &["audit", "User:admin", "secret"]), "{}", cluster.log(1));
+    let token = admin.get("/new-topic").all("name=\"token\" value=\"", "\"").remove(0);
+    let origin = format!("Origin: http://{}\r\n", alice.address);
+    alice.send("POST", "/logout", &origin, &format!("token={token}")).expect(403, "The form has expired");
+    assert_eq!([admin.post("/logout", &[]).status, admin.get("/").status], [303, 303]);
+
+    cluster.done("user delete alice");
+    eventually("the deleted user's session ends", TIMEOUT, || alice.get("/topics").status == 303);
+}
+
+#[test]
+fn a_read_only_console_rejects_even_a_super_user() {
+    let _machine = lock::machine_shared();
+    let (mut cluster, _) = start("web-super-user", 1);
+    cluster.stop(1);
+    let file = cluster.files().join("node-1/node.toml");
+    let text = std::fs::read_to_string(&file).expect("the node file can be read");
+    std::fs::write(file, format!("{text}\n[console]\nread_only = true\n"))
+        .expect("the node file can be written");
+    cluster.spawn(1);
+    eventually("the console has restarted", TIMEOUT, || {
+        cluster.log(1).matches("open the console").count() == 2
+    });
+    let admin = Browser::of(|| cluster.log(1)).logged_in("admin", &password_in(&cluster.admin_properties()));
+    admin.post("/new-topic", &[("name", "orders")]).expect(403, "read-only");
+    admin.get("/topics").expect(200, "No topics yet");
+}
+
+#[test]
+fn a_quota_throttles_the_console_like_a_client() {
+    let _machine = lock::machine_shared();
+    let (broker, browser) = super::start("web-quota", chronik_tests::broker::Options::default());
+    browser.submit("/new-topic", &[("name", "orders")]);
+    crate::quotas::limit(&mut broker.connect(), Some("chronik-console"), "producer_byte_rate", 1_000.0);
+    eventually("the console is throttled", TIMEOUT, || {
+        browser.post("/topics/orders/send", &[("value", &"x".repeat(200_000))]).status != 303
+    });
+    browser.get("/topics").expect(503, "over a quota of the cluster");
+}
+
+#[test]
+#[ignore = "needs Java and curl: run tests/run-ignored"]
+fn every_page_and_form_gets_the_verdict_of_the_java_client() {
+    if !Toolchain::Java.ready() {
+        return;
+    }
+    let _machine = lock::machine_shared();
+    let (cluster, visitor) = start("web-verdicts", 2);
+    let mut client = java();
+    client
+        .arg("verdicts")
+        .arg(cluster.bootstrap(Listener::Inside))
+        .arg(password_in(&cluster.admin_properties()));
+    let printed = run("verdicts", &mut client);
+    let verdicts: Vec<Vec<&str>> = printed
+        .lines()
+        .filter_map(|line| Some(line.strip_prefix("verdict ")?.split(' ').collect()))
+        .collect();
+    let mut outcomes = std::collections::BTreeSet::new();
+    for of_user in verdicts.chunk_by(|one, next| one[0] == next[0]) {
+        let (browser, own) =
+            (visitor.logged_in(of_user[0][0], "secret"), format!("shop-web-{}", of_user[0][0]));
+        let (topic, group) =
+            (|tab: &str| format!("/topics/{own}{tab}"), |tab: &str| format!("/group{tab}?id={own}"));
+        for line in of_user {
+            let response = match line[1] {
+                "list-topics" => browser.get(&format!("/topics?q={own}")),
+                "list-groups" => browser.get(&format!("/groups?q={own}")),
+                "describe-topic" => browser.get(&topic("/partitions")),
+                "read" => browser.get(&topic("")),
+                "send" => browser.post(&topic("/send"), &[("value", "x")]),
+                "create" => browser.post("/new-topic", &[("name", &format!("{own}-new"))]),
+                "describe-configs" => browser.get(&topic("/configs")),
+                "alter-configs" => {
+                    browser.post(&topic("/configs"), &[("name", "retention.ms"), ("value", "-1")])
+                }
+                "add-partitions" => browser.post(&topic("/partitions"), &[("partitions", "2")]),
+                "describe-group" => browser.get(&group("")),
+                "reset" => browser.post(&group("/reset"), &[("offsets", &format!("{own}:0:0"))]),
+                "delete-group" => browser.post(&group("/delete"), &[("confirm", &own)]),
+                "delete-topic" => browser.post(&topic("/delete"), &[("confirm", &own)]),
+                "log-dirs" => browser.get("/mirrors"),
+                "users" => browser.get("/security"),
+                "acls" => browser.get("/security/acls"),
+                other => panic!("unknown operation {other}"),
+            };
+            assert!(matches!(response.status, 200 | 303 | 403), "{line:?}: {}", response.text());
+            let is_allowed = if line[1].starts_with("list-") {
+                response.text().contains(&own)
+            } else {
+                response.status != 403
+            };
+            assert_eq!(is_allowed.to_string(), line[2], "{line:?}: {}", response.text());
+            outcomes.insert((line[1], is_allowed));
+        }
+    }
+    assert_eq!(outcomes.len(), 2 * 16, "every operation must be both allowed and denied: {outcomes:?}");
+
+    // The second node serves HTTPS.
+    let url = url_in(|| cluster.log(2)).replace("127.0.0.1", "localhost");
+    let curl = |arguments: &[&str]| {
+        let mut curl = Command::new("curl");
+        run(
+            "curl",
+            curl.current_dir(cluster.files())
+                .args(["--silent", "--include", "--cacert", "ca.pem"])
+                .args(arguments),
+        )
+    };
+    assert!(curl(&["--cert", "admin.pem", "--key", "admin.key", &url]).contains("User:CN=admin"));
+    assert!(curl(&["--user", "none:secret", &url]).contains("User:none"));
+    assert!(curl(&[&url.replace("https", "http")]).contains("use https://"));
+    let form = curl(&[&format!("{url}/login")]);
+    let token = form
+        .split("name=\"token\" value=\"")
+        .nth(1)
+        .and_then(|rest| rest.split('"').next())
+        .expect("a token");
+    let fields = format!("token={token}&user=none&password=secret");
+    assert!(
+        curl(&["--header", &format!("Origin: {url}"), "--data", &fields, &format!("{url}/login")])
+            .contains("Strict; Secure")
+    );
+}
