@@ -150,6 +150,10 @@ impl World {
             StoreRequest::Put(path, body) => {
                 self.count("objects uploaded");
                 let body = Bytes::from(body.concat());
+                if !self.store.objects.contains_key(&path) {
+                    // A delayed retry may bring back a swept object. It is then a late upload like any other.
+                    self.deleted_topics.values_mut().for_each(|paths| paths.retain(|other| *other != path));
+                }
                 match self.store.objects.insert(path.clone(), body.clone()) {
                     Some(before) if before != body => {
                         return Err(format!("{path} was overwritten with other bytes"));
