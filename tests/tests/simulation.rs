@@ -117,7 +117,7 @@ fn tiered_storage_survives_all_other_faults() {
     let mut missing =
         vec!["objects read", "objects deleted", "runs of objects", "object lists cleared", "store outage"];
     // The first seeds are known to suffice. A change to the broker may require further ones.
-    for seed in [111, 114].into_iter().chain(0..100) {
+    for seed in [111, 114, 7].into_iter().chain(0..100) {
         let report = run(&RunPlan::with_tiering(seed)).unwrap_or_else(|why| panic!("{why}"));
         missing.retain(|name| !report.counts.contains_key(name));
         if missing.is_empty() {
@@ -139,7 +139,7 @@ fn outages_lose_batches_that_were_acknowledged_early() {
 }
 
 /// Seeds known to have covered all feature-fault pairs. They are tried first to keep the suite fast.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1251, 1300, 1307, 1358, 58, 1336, 2, 4, 8, 10, 14, 27, 32, 99];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1158, 1266, 1153, 1017, 1003, 1031, 1004, 1271];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "prints the seeds for SEEDS_WITH_ALL_PAIRS")]
@@ -291,8 +291,8 @@ fn planted_bugs_of_producer_state_are_found() {
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
-        (Bug::AbortedForgotten, 3, 11),
-        (Bug::CatchUpStateLost, 3, 7),
+        (Bug::AbortedForgotten, 3, 13),
+        (Bug::CatchUpStateLost, 3, 10),
         (Bug::ProducersEvicted, 1, 0),
         (Bug::ProducerStateCut, 1, 1),
         (Bug::VerifiedByName, 1, 2),
@@ -341,13 +341,13 @@ fn planted_bugs_of_clusters_are_found() {
     // suite fast.
     let bugs = [
         (Planted::WipedVotes, 4_001),
-        (Planted::DurableBeforeWrite, 89),
+        (Planted::DurableBeforeWrite, 99),
         (Planted::Within(Bug::HardStateDropped), 2),
         (Planted::Within(Bug::TruncationSkipped), 2),
         (Planted::Within(Bug::ProducersForgotten), 0),
         (Planted::Within(Bug::QuorumUnchecked), 292),
         (Planted::Within(Bug::WaiterByIndex), 9),
-        (Planted::Within(Bug::TrimmedAlone), 6),
+        (Planted::Within(Bug::TrimmedAlone), 7),
         (Planted::Within(Bug::TombstoneRemovedEarly), 311),
     ];
     let find = |(planted, first): (Planted, u64)| {
@@ -370,8 +370,8 @@ fn planted_bugs_of_incidents_are_found() {
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
-        (Bug::DiskLowIgnored, Incident::FullDisks, 27),
-        (Bug::LogStartNotShared, Incident::FullDisks, 13),
+        (Bug::DiskLowIgnored, Incident::FullDisks, 33),
+        (Bug::LogStartNotShared, Incident::FullDisks, 22),
         (Bug::OutdatedDataIgnored, Incident::Restore, 0),
     ];
     for (bug, incident, first) in bugs {
@@ -398,13 +398,13 @@ fn planted_bugs_of_write_caching_are_found() {
         (Bug::CachedCountsAsMatched, 1),
         (Bug::CachedInOldTerm, 2),
         (Bug::EarlyAfterChange, 1),
-        (Bug::AcknowledgedBeforeCached, 9),
+        (Bug::AcknowledgedBeforeCached, 19),
         (Bug::CachedBehindGap, 54),
         (Bug::CacheOverwritten, 81),
-        (Bug::StaleCacheReplayed, 0),
-        (Bug::TransactionAcknowledgedEarly, 0),
-        (Bug::LatestBehindAcknowledged, 4),
-        (Bug::CacheWindowUnbounded, 11),
+        (Bug::StaleCacheReplayed, 2),
+        (Bug::TransactionAcknowledgedEarly, 1),
+        (Bug::LatestBehindAcknowledged, 5),
+        (Bug::CacheWindowUnbounded, 29),
     ];
     let find = |(bug, first): (Bug, u64)| {
         // This bug is detected by the model, which knows the latest offset that a client may expect. The
@@ -424,7 +424,7 @@ fn planted_bugs_of_authorization_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
-    let bugs = [(Bug::RightsOutlived, 24), (Bug::RightsOutliveImage, 96)];
+    let bugs = [(Bug::RightsOutlived, 29), (Bug::RightsOutliveImage, 96)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
@@ -450,12 +450,12 @@ fn planted_bugs_of_groups_are_found() {
     for (bug, first) in bugs {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { groups: true, ..RunPlan::random(seed) });
     }
-    find_planted(Planted::Within(Bug::AssignedWhileOwned), 3, |seed| RunPlan {
+    find_planted(Planted::Within(Bug::AssignedWhileOwned), 4, |seed| RunPlan {
         groups: true,
         streams: true,
         ..RunPlan::random(seed)
     });
-    find_planted(Planted::Within(Bug::ClaimsForgotten), 9, |seed| RunPlan {
+    find_planted(Planted::Within(Bug::ClaimsForgotten), 12, |seed| RunPlan {
         groups: true,
         migrates: true,
         ..RunPlan::random(seed)
@@ -473,27 +473,27 @@ fn planted_bugs_of_tiered_storage_are_found() {
     let bugs = [
         (Bug::ProposedBeforePut, 1, 1),
         (Bug::LocalStartAhead, 1, 1),
-        (Bug::AnyObjectCounts, 1, 7),
+        (Bug::AnyObjectCounts, 1, 8),
         (Bug::ExpiredByFirstOffset, 1, 2),
         (Bug::ClearTakesWholeTerm, 1, 7),
         (Bug::NoStartMarker, 1, 1),
         (Bug::ListNotInState, 1, 2),
         (Bug::LocalStartIsLogStart, 1, 2),
-        (Bug::ListEntryAppliedTwice, 3, 5),
+        (Bug::ListEntryAppliedTwice, 3, 10),
         (Bug::UploadsUnstable, 1, 13),
         (Bug::AbortsByMarkerOnly, 1, 13),
         (Bug::TimeSearchLocalOnly, 1, 4),
-        (Bug::MissingIsOutOfRange, 1, 4),
+        (Bug::MissingIsOutOfRange, 1, 31),
         (Bug::RemoteCacheUnbounded, 1, 13),
         (Bug::BlockUnchecked, 1, 20),
         (Bug::DroppedUnseen, 1, 13),
         (Bug::DeletesProposed, 3, 4),
-        (Bug::UploadsToAnyStore, 1, 6),
-        (Bug::TombstoneDropped, 1, 4),
+        (Bug::UploadsToAnyStore, 1, 10),
+        (Bug::TombstoneDropped, 1, 12),
         (Bug::RestoreTrustsNewest, 1, 5),
         (Bug::OrphanAboveList, 1, 8),
-        (Bug::UnreadableIsOrphan, 1, 2),
-        (Bug::BackupSweptEarly, 1, 7),
+        (Bug::UnreadableIsOrphan, 1, 3),
+        (Bug::BackupSweptEarly, 1, 13),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -532,7 +532,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
         (Bug::GapNotFilled, 1),
         (Bug::AbortedBatchMirrored, 1),
         (Bug::SourceProducerKept, 1),
-        (Bug::MirroredAfterPromotion, 3),
+        (Bug::MirroredAfterPromotion, 5),
         (Bug::MirrorOpenToClients, 1),
         (Bug::SourceEpochKept, 1),
         (Bug::MirrorRewindsGroup, 1),
@@ -552,7 +552,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
 fn planted_bugs_of_dead_letter_topics_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug has the seed that is known to detect it.
-    for (bug, first) in [(Bug::DeadLetterEarly, 1), (Bug::DeadLetterNotRepeated, 1)] {
+    for (bug, first) in [(Bug::DeadLetterEarly, 18), (Bug::DeadLetterNotRepeated, 8)] {
         find_planted(Planted::Within(bug), first, |seed| RunPlan {
             groups: true,
             dead_letters: true,
