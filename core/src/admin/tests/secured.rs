@@ -290,12 +290,13 @@ fn users_are_authenticated_and_authorized() {
         [basic("alice", "wrong"), basic("nobody", PASSWORD), "Authorization: Basic ~\r\n".to_owned()];
     let answers = refused.map(|header| {
         let begun = Instant::now();
-        let answer = ask(&header);
+        let (status, response) = ask(&header);
         assert!(begun.elapsed() >= Duration::from_millis(100), "a failed authentication must be delayed");
-        answer
+        let without_date = response.lines().filter(|line| !line.to_lowercase().starts_with("date:"));
+        (status, without_date.collect::<String>())
     });
     assert_eq!(answers[0].0, 401);
-    assert!(answers.iter().all(|answer| *answer == answers[0]), "the response does not reveal the cause");
+    assert!(answers.iter().all(|answer| *answer == answers[0]), "the cause is revealed: {answers:?}");
     let long = "x".repeat(100_000);
     assert_eq!(
         ask(&format!("Authorization: Bearer {long}\r\n")).0,
