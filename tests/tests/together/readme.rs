@@ -72,7 +72,7 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     let operations = Page::at("core/docs/operations.md");
     let get = |url: &str| run(url, Command::new("curl").args(["--fail", "--silent", "--show-error", url]));
     let urls = operations.rows_after("## Watching a node");
-    assert_eq!(urls.len(), 9);
+    assert_eq!(urls.len(), 10);
     let answers: Vec<String> = urls.iter().map(|row| get(row[0].trim_matches('`'))).collect();
     let types = answers[0].lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     for (series, kind) in types {
