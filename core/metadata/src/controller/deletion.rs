@@ -35,7 +35,7 @@ impl Controller {
                 continue;
             }
             let found = match enabled {
-                true => self.find_to_delete(target, &counts),
+                true => self.find_to_delete(target, &counts).and_then(unless_internal),
                 false if version < 3 => {
                     Err(RowError::new(ResponseError::InvalidRequest, "Topic deletion is disabled."))
                 }
@@ -122,4 +122,15 @@ fn delete_targets(request: &DeleteTopicsRequest, version: i16) -> Vec<DeleteTopi
     }
     let by_name = |name: &TopicName| DeleteTopicState::default().with_name(Some(name.clone()));
     request.topic_names.iter().map(by_name).collect()
+}
+
+fn unless_internal(topic: Arc<Topic>) -> Result<Arc<Topic>, RowError> {
+    if !topic.is_internal() {
+        return Ok(topic);
+    }
+    let message = format!(
+        "The internal topic {} cannot be deleted: it holds the state of all groups or transactions.",
+        topic.name
+    );
+    Err(RowError::new(ResponseError::PolicyViolation, message))
 }

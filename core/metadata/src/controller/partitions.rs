@@ -87,6 +87,13 @@ fn plan_topic(
         let message = "This server does not host this topic-partition.";
         return Err(RowError::new(ResponseError::UnknownTopicOrPartition, message));
     };
+    if topic.is_internal() {
+        let message = format!(
+            "Partitions cannot be added to the internal topic {name}: its coordinators would look for their state in \
+             other partitions, and lose it."
+        );
+        return Err(RowError::new(ResponseError::PolicyViolation, message));
+    }
     if draft.state.mirrors().is_mirror(&topic.id) {
         let message = "The topic is a mirror, and gets its partitions from the source. Open it for changes with \
                        `chronik-server mirror promote`.";
