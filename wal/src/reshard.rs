@@ -16,10 +16,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{Disk, create_dirs_durably};
 use crate::entry::{FlushPoint, GroupState, LogSink};
 use crate::identity::{Identity, IdentityError, shard_of};
-use crate::recovery::{EntryLocation, EntryReader, Recovered, RecoveredGroup};
+use crate::recovery::{EntryLocation, EntryReader, Recovered, RecoveredGroup, mark};
 use crate::shard_wal::{PARTITIONS, ShardWal, WalConfig, WalError};
 use crate::types::{RaftGroupId, ShardId};
 use crate::write_cache::recover_with_cache;
@@ -109,9 +110,18 @@ fn rewrite(
 ) -> Result<Identity, ReshardError> {
     let template = &WalConfig { partitions: data_directory.join(PARTITIONS), ..template.clone() };
     let root = identity.wal_root(data_directory).to_owned();
+    // A finished switch leaves no such directory, so this one is an operator's copy.
+    let old = root.join("wal.old");
+    if disk.exists(&old)? {
+        return Err(io::Error::other(format!(
+            "{} is in the way; rename it, or move it elsewhere",
+            old.display()
+        ))
+        .into());
+    }
     let new = root.join("wal.new");
     if disk.exists(&new)? {
-        disk.remove_dir_all(&new)?;
+        destroy::remove_directory(disk, &new, Reason::NeverCommitted)?;
         disk.sync_dir(&root)?;
     }
     create_dirs_durably(disk, &new)?;
@@ -135,6 +145,7 @@ pub fn finish_switch(
     if !identity.wal_switch {
         return Ok(identity);
     }
+    mark::remove_all(disk, &WalConfig::new(data_directory, identity.wal(ShardId(0))))?;
     let root = identity.wal_root(data_directory);
     let [wal, new, old] = ["wal", "wal.new", "wal.old"].map(|name| root.join(name));
     // ORDER: `wal` is moved away only while `wal.new` exists. Once `wal.new` has been renamed, `wal` holds
@@ -142,7 +153,7 @@ pub fn finish_switch(
     if disk.exists(&new)? {
         if disk.exists(&wal)? {
             if disk.exists(&old)? {
-                disk.remove_dir_all(&old)?;
+                destroy::remove_directory(disk, &old, Reason::WalSuperseded)?;
             }
             disk.rename(&wal, &old)?;
         }
@@ -150,7 +161,7 @@ pub fn finish_switch(
         disk.sync_dir(root)?;
     }
     if disk.exists(&old)? {
-        disk.remove_dir_all(&old)?;
+        destroy::remove_directory(disk, &old, Reason::WalSuperseded)?;
     }
     disk.sync_dir(root)?;
     let identity = Identity { wal_switch: false, ..identity };

@@ -297,6 +297,8 @@ pub(crate) enum JobOwner {
     Upload,
     /// Deletion of dropped segment files.
     Deleted,
+    /// Removal of files that a replaced replica has left.
+    SetAside,
     /// One step of a partition's compaction.
     Compaction(RaftGroupId),
     /// Deletion of all files of a removed replica.

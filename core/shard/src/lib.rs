@@ -429,7 +429,9 @@ impl Shard {
                     );
                 }
             }
-            (JobOwner::Deleted, JobDone::File(done)) => files_deleted(&mut self.context, done),
+            (JobOwner::Deleted | JobOwner::SetAside, JobDone::File(done)) => {
+                files_deleted(&mut self.context, done)
+            }
             (JobOwner::Compaction(group), JobDone::File(done)) => {
                 self.storage.compaction_stepped(&mut self.context, group, done);
             }

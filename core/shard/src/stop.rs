@@ -101,6 +101,7 @@ impl Shard {
                 JobOwner::Wal
                     | JobOwner::Space
                     | JobOwner::Deleted
+                    | JobOwner::SetAside
                     | JobOwner::Upload
                     | JobOwner::RemovedFiles(_)
                     | JobOwner::Compaction(_)

@@ -17,12 +17,13 @@ use chronik_core_metadata::state::{Change, Topic};
 use chronik_raft::driver::NewGroup;
 use chronik_wal::entry::{LogSink, LogStart};
 use chronik_wal::partition::{FileDone, FileLimits, PartitionIdentity, PartitionLog, RollPolicy};
-use chronik_wal::types::{PeerId, RaftGroupId};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
 
 use super::Shard;
 use super::creation::CREATED_PER_STEP_MAX;
 use crate::partition::tiered::restored_state;
 use crate::partition::{Partition, PartitionName, is_compacted, producer_limits};
+use crate::storage::Removal;
 
 impl Shard {
     /// Applies a newer metadata snapshot.
@@ -34,11 +35,7 @@ impl Shard {
         {
             // The metadata has given this node's replicas new peer ids, and those ids belong to the other
             // data directory.
-            return self.context.fail(format!(
-                "node {node} was registered with another data directory, so the data in this directory is \
-                 obsolete; to run node {node} here, stop the other process and restart this one with an \
-                 empty data directory"
-            ));
+            return self.context.fail(replaced_directory_error(node));
         }
         let before = self.context.config.clone();
         if !Arc::ptr_eq(&self.context.config, &snapshot.config) {
@@ -147,7 +144,7 @@ impl Shard {
             return self.replication.refresh_in_sync(&mut self.context, group);
         }
         // Any local data belongs to a replica that was removed or has lost its log.
-        self.remove_partition(group);
+        self.remove_partition(group, own.map_or(Removal::Reassigned, Removal::Replaced));
         self.add_partition(&view, at);
     }
 
@@ -254,7 +251,7 @@ impl Shard {
 
     fn topic_deleted(&mut self, topic: &Topic) {
         for partition in &topic.partitions {
-            self.remove_partition(partition.group);
+            self.remove_partition(partition.group, Removal::TopicDeleted);
         }
         self.coordinators.topic_deleted(&self.context, &topic.name, topic.id);
     }
@@ -273,10 +270,10 @@ impl Shard {
         }
     }
 
-    pub(super) fn remove_partition(&mut self, group: RaftGroupId) {
+    pub(super) fn remove_partition(&mut self, group: RaftGroupId, removal: Removal) {
         if let Some(damaged) = self.context.damaged.remove(&group) {
             self.context.wal.put_removed(group);
-            self.storage.delete_damaged_replica(&mut self.context, group, damaged.identity);
+            self.storage.delete_damaged_replica(&mut self.context, group, damaged, removal);
         }
         if !self.context.partitions.contains_key(&group) {
             return;
@@ -296,7 +293,7 @@ impl Shard {
         self.clients.reject_verifications(&mut self.context, group);
         let fetches = std::mem::take(&mut partition.fetch_waiters);
         self.clients.partition_removed(&mut self.context, group, fetches);
-        self.storage.delete_replica(&mut self.context, group, partition);
+        self.storage.delete_replica(&mut self.context, group, partition, removal);
     }
 }
 
@@ -336,4 +333,14 @@ pub(crate) fn roll_policy(snapshot: &Snapshot, config: &TopicConfig, topic: &str
 
 pub(crate) fn file_limits(topic: &TopicView) -> FileLimits {
     FileLimits { index_interval_bytes: topic.config.index_interval_bytes, ..FileLimits::default() }
+}
+
+/// Returns the error of a node whose data directory is no longer the registered one.
+#[must_use]
+pub fn replaced_directory_error(node: NodeId) -> String {
+    format!(
+        "node {node} was registered with another data directory, so this one cannot rejoin the cluster. Keep it if \
+         it has topics with one replica: `cluster recover` on a copy makes them readable. To run node {node} here, \
+         stop the other process and restart this one with an empty data directory"
+    )
 }

@@ -10,14 +10,17 @@ use std::sync::Arc;
 
 use chronik_wal::disk::{Disk, RetryOnEmfile};
 use chronik_wal::identity::Identity;
-use chronik_wal::partition::{FileCache, sweep};
-use chronik_wal::recovery::Recovered;
-use chronik_wal::reshard::reshard;
-use chronik_wal::shard_wal::WalConfig;
-use chronik_wal::types::{NodeId, ShardId};
+use chronik_wal::partition::{FileCache, FileStore, PartitionIdentity, sweep_except};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::recovery::{Recovered, recover};
+use chronik_wal::reshard::{finish_switch, reshard};
+use chronik_wal::shard_wal::{PARTITIONS, WalConfig, WalError};
+use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
+use chronik_wal::write_cache::restore_cache;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use super::completeness::{self, IncompleteWal};
 use super::start::StartError;
 use crate::config::server::Peer;
 use crate::metadata::recency::Freshness;
@@ -26,9 +29,9 @@ use crate::metadata::snapshot::{Snapshot, SnapshotBuilder};
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
 use crate::shard::controller::ControllerHost;
-use crate::shard::open::{MetadataLog, MetadataPart, OpenError, ShardParams, recover_wal};
+use crate::shard::open::{MetadataLog, MetadataPart, OpenError, ShardParams};
 use crate::shard::replication::Budgets;
-use crate::shard::topics::{identity as partition_identity, metadata_identity};
+use crate::shard::topics::{identity as partition_identity, metadata_identity, replaced_directory_error};
 use crate::shard::{Shard, ShardLimits};
 
 /// Parameters for opening a node's data.
@@ -96,25 +99,54 @@ impl ShardStart {
 /// # Errors
 /// On corruption or an I/O error. No data is lost, and the next start retries.
 pub fn fit_shards(disk: &dyn Disk, setup: &DataSetup, identity: Identity) -> Result<Identity, StartError> {
-    Ok(reshard(&RetryOnEmfile(disk), &setup.data_dir, identity, setup.shards, &setup.wal)?)
+    let disk = &RetryOnEmfile(disk);
+    let identity = finish_switch(disk, &setup.data_dir, identity)?;
+    if identity.shards != setup.shards {
+        // The new WALs would no longer show that an old one was incomplete.
+        read_checked(disk, setup, &identity, &seeds(setup, &identity))?;
+    }
+    Ok(reshard(disk, &setup.data_dir, identity, setup.shards, &setup.wal)?)
 }
 
-/// Recovers the WALs and the metadata log, and cleans up the data directory. `own` is this node's broker
-/// registration.
-///
-/// # Errors
-/// The first problem found. Nothing is being served yet, so failing loses no data.
-pub fn open_shards(
+/// Reads the WALs and the metadata log, and checks that they are complete. Changes no WAL and no topic's files.
+fn read_checked(
     disk: &dyn Disk,
     setup: &DataSetup,
     identity: &Identity,
-    own: Broker,
-) -> Result<Vec<ShardStart>, StartError> {
-    let disk = &RetryOnEmfile(disk);
-    super::outdated::check(disk, &setup.data_dir)?;
-    let seeds = seeds(setup, identity);
-    let mut recovered = recover_wals(disk, &seeds, setup.recovery_threads)?;
-    let log = MetadataLog::open(disk, &seeds[0], &mut recovered[0])?;
+    seeds: &[ShardParams],
+) -> Result<(Vec<Recovered>, MetadataLog, SnapshotBuilder), StartError> {
+    let require_complete = |wals: &[Recovered]| {
+        let incomplete =
+            wals.iter().zip(seeds).find_map(|(wal, seed)| Some((wal.incomplete()?, &seed.wal.directory)));
+        incomplete.map_or(Ok(()), |(evidence, directory)| {
+            Err(IncompleteWal { directory: directory.clone(), evidence: evidence.to_owned() })
+        })
+    };
+    let store = FileStore { data_dir: setup.data_dir.join(PARTITIONS), cache: setup.files.clone() };
+    let checks = !is_planted(Bug::MissingWalIsEmpty);
+    completeness::check_shard_count(disk, &setup.data_dir, identity)?;
+    let mut wals = in_parallel(seeds.iter(), setup.recovery_threads, |seed| recover(disk, &seed.wal))?;
+    if checks {
+        completeness::check_wals(disk, &store, identity, &mut wals)?;
+    }
+    require_complete(&wals)?;
+    let log = MetadataLog::open(disk, &seeds[0], &mut wals[0])?;
+    check_identity(identity, &log, &wals)?;
+    let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
+    builder.reset(&log.state);
+    builder.applied_to(log.applied);
+    if let Some(group) = completeness::newer_groups(&log.state, &wals).first() {
+        wals[0].mark_incomplete(format!("the replica of Raft group {group} is newer than the metadata log"));
+    }
+    if checks {
+        completeness::check_partitions(disk, &store, identity, builder.current(), &mut wals)?;
+    }
+    require_complete(&wals)?;
+    Ok((wals, log, builder))
+}
+
+/// Checks `meta.properties` against the metadata log.
+fn check_identity(identity: &Identity, log: &MetadataLog, wals: &[Recovered]) -> Result<(), StartError> {
     if let (Some(named), Some(id)) = (log.state.cluster_id(), &identity.cluster_id)
         && **named != **id
     {
@@ -131,11 +163,39 @@ pub fn open_shards(
         ))
         .into());
     }
-    let mut builder = SnapshotBuilder::new(setup.node, identity.shards, setup.configs.clone());
-    builder.reset(&log.state);
-    builder.applied_to(log.applied);
+    let is_replaced = log
+        .state
+        .brokers()
+        .get(&identity.node)
+        .is_some_and(|own| *own.directory.as_bytes() != identity.directory);
+    if is_replaced && wals.iter().any(|wal| !wal.groups.is_empty()) {
+        return Err(StartError::Replaced(replaced_directory_error(identity.node)));
+    }
+    Ok(())
+}
+
+/// Recovers the WALs and the metadata log, and cleans up the data directory. `own` is this node's broker
+/// registration.
+///
+/// # Errors
+/// The first problem found. Nothing is being served yet, so failing loses no data.
+pub fn open_shards(
+    disk: &dyn Disk,
+    setup: &DataSetup,
+    identity: &Identity,
+    own: Broker,
+) -> Result<Vec<ShardStart>, StartError> {
+    let disk = &RetryOnEmfile(disk);
+    super::outdated::check(disk, &setup.data_dir)?;
+    let seeds = seeds(setup, identity);
+    let (wals, log, builder) = read_checked(disk, setup, identity, &seeds)?;
+    let mut recovered = in_parallel(seeds.iter().zip(wals), setup.recovery_threads, |(seed, wal)| {
+        restore_cache(disk, &seed.wal, wal)
+    })?;
+    // Restoring a write cache reads the WAL again, but the metadata log is never cached and is already open.
+    recovered[0].groups.remove(&RaftGroupId::METADATA);
     let snapshot = Arc::new(builder.current().clone());
-    tidy(disk, setup, &snapshot)?;
+    tidy(disk, setup, &snapshot, &recovered)?;
     let random = SmallRng::seed_from_u64(seeds[0].seed);
     let mut host = ControllerHost::new(log.state.clone(), log.applied, builder, own, random);
     host.greet_first(setup.first_users.clone());
@@ -151,16 +211,20 @@ pub fn open_shards(
     Ok(starts.collect())
 }
 
-/// Recovers the WALs of all shards, `threads` at a time, and returns the results in shard order.
-fn recover_wals(disk: &dyn Disk, seeds: &[ShardParams], threads: usize) -> Result<Vec<Recovered>, OpenError> {
-    if threads <= 1 || seeds.len() == 1 {
-        return seeds.iter().map(|seed| recover_wal(disk, seed)).collect();
+/// Runs a step of recovery for all shards, `threads` at a time, and returns the results in shard order.
+fn in_parallel<T: Send>(
+    mut shards: impl ExactSizeIterator<Item = T>,
+    threads: usize,
+    step: impl Fn(T) -> Result<Recovered, WalError> + Sync,
+) -> Result<Vec<Recovered>, OpenError> {
+    if threads <= 1 || shards.len() == 1 {
+        return Ok(shards.map(step).collect::<Result<_, _>>()?);
     }
-    let mut recovered = Vec::with_capacity(seeds.len());
-    for together in seeds.chunks(threads) {
+    let (mut recovered, step) = (Vec::with_capacity(shards.len()), &step);
+    while shards.len() > 0 {
         std::thread::scope(|scope| {
             let reading: Vec<_> =
-                together.iter().map(|seed| scope.spawn(move || recover_wal(disk, seed))).collect();
+                shards.by_ref().take(threads).map(|shard| scope.spawn(move || step(shard))).collect();
             for thread in reading {
                 recovered.push(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
             }
@@ -196,14 +260,29 @@ fn seeds(setup: &DataSetup, identity: &Identity) -> Vec<ShardParams> {
 /// according to the local metadata. The local metadata may be behind the cluster's, but it covers every
 /// directory that this node has created. That is because the node acts on a metadata entry only after its
 /// disk records the entry as committed.
-fn tidy(disk: &dyn Disk, setup: &DataSetup, snapshot: &Snapshot) -> Result<(), StartError> {
+fn tidy(
+    disk: &dyn Disk,
+    setup: &DataSetup,
+    snapshot: &Snapshot,
+    wals: &[Recovered],
+) -> Result<(), StartError> {
     let mut known = BTreeSet::from([metadata_identity()]);
     for topic in snapshot.topics.values() {
         let partitions = topic.partitions.iter().enumerate();
         let partitions = partitions.filter(|(_, view)| view.replica_on(setup.node).is_some());
         known.extend(partitions.map(|(number, view)| partition_identity(topic, number as i32, view.group)));
     }
-    let report = sweep(disk, &setup.data_dir.join("data"), &known)?;
+    // If a checkpoint refers to a directory, another topic id in it is corruption, and not a deleted topic's.
+    let has_checkpoint = |partition: &&PartitionIdentity| {
+        let found = wals.iter().find_map(|wal| wal.groups.get(&partition.group));
+        found.and_then(|found| Some(found.flushed?.index > found.state.as_ref()?.log_start.index))
+            == Some(true)
+    };
+    let needed = known.iter().filter(has_checkpoint).map(PartitionIdentity::directory_name).collect();
+    let report = sweep_except(disk, &setup.data_dir.join(PARTITIONS), &known, &needed)?;
+    for path in &report.stray {
+        tracing::warn!(path = %path.display(), "a directory that belongs to no replica of this node was renamed, and is never deleted");
+    }
     tracing::debug!(?report, "data directory tidied");
     Ok(())
 }

@@ -7,12 +7,14 @@
 //! Every check that can fail startup runs before the first port serves requests. Each failure is reported in
 //! one line that says how to fix it.
 
+mod completeness;
 mod copy_on_write;
 pub mod data;
 pub(crate) mod descriptors;
 mod disk_budget;
 mod dsync;
 pub mod dump;
+mod file_access;
 mod heap;
 mod memory;
 mod opening;

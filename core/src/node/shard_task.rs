@@ -18,6 +18,9 @@ use chronik_net::rt::helper::HelperPool;
 use chronik_net::rt::mailbox::{Sender, Unbound};
 use chronik_security::sasl::Mechanism;
 use chronik_wal::disk::Disk;
+use chronik_wal::recovery::write_mark;
+use chronik_wal::shard_wal::WalConfig;
+use chronik_wal::types::WalWriteNumber;
 use chronik_wal_remote::{Store, StoreSettings};
 
 use super::data::ShardStart;
@@ -142,6 +145,8 @@ impl ShardTask {
         let (seed, first_snapshot) = (start.seed.clone(), start.snapshot.clone());
         let config = &first_snapshot.config;
         let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(text)?));
+        let opening_write = shard.borrow().durable_wal_write();
+        mark_wal(&*disk, &seed.wal, opening_write);
         let mailbox = mail.bind().map_err(text)?;
         let sockets = sockets.bind().map_err(text)?;
         let name = format!("helper-{}", seed.shard);
@@ -206,11 +211,15 @@ impl ShardTask {
         });
         // Sending cannot fail, because the main thread is blocked waiting for this message.
         let _ = ready.send(Ok(()));
-        let mut pump = Pump::new(shard, router, peers, snapshot, helpers, disk.clone(), remaining);
-        pump.on_outdated = Box::new(move |evidence| exit_outdated(&*disk, &seed.data_dir, evidence));
+        let mut pump = Pump::new(shard.clone(), router, peers, snapshot, helpers, disk.clone(), remaining);
+        let marker_disk = disk.clone();
+        pump.on_outdated = Box::new(move |evidence| exit_outdated(&*marker_disk, &seed.data_dir, evidence));
         pump.uses_dsync = uses_dsync;
         pump.store = store.map(|store| (store, own.clone()));
         pump.run().await;
+        // The last write only closes the WAL, so losing it loses nothing.
+        let last_with_data = WalWriteNumber(shard.borrow().durable_wal_write().0 - 1);
+        mark_wal(&*disk, &seed.wal, last_with_data.max(opening_write));
         Ok(())
     }
 }
@@ -224,6 +233,13 @@ fn exit_outdated(disk: &dyn Disk, data_dir: &Path, evidence: &str) -> ! {
     let _stderr = std::io::stderr().lock();
     tracing::error!("{evidence}: {}", Outdated(data_dir.to_owned()));
     std::process::exit(1)
+}
+
+/// Writes the WAL mark. A failure is not fatal, because a node must start and stop on a full disk.
+fn mark_wal(disk: &dyn Disk, wal: &WalConfig, write: WalWriteNumber) {
+    if let Err(error) = write_mark(disk, wal, write) {
+        tracing::warn!(%error, "cannot write to wal-marks in the data directory; an older copy of the WAL may go undetected");
+    }
 }
 
 fn text(error: impl std::fmt::Display) -> String {

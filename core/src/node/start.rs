@@ -88,6 +88,12 @@ pub enum StartError {
     #[error(transparent)]
     Outdated(#[from] Outdated),
     #[error(transparent)]
+    Inaccessible(#[from] super::file_access::Inaccessible),
+    #[error(transparent)]
+    IncompleteWal(#[from] super::completeness::IncompleteWal),
+    #[error("{0}")]
+    Replaced(String),
+    #[error(transparent)]
     Reshard(#[from] ReshardError),
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -111,8 +117,8 @@ pub enum StartError {
     FirstUsers { path: PathBuf, why: String },
     #[error("cannot read the node's data: {0}")]
     Open(#[from] OpenError),
-    #[error("cannot clean up the data directory: {0}")]
-    Sweep(#[from] FilesError),
+    #[error("cannot use the data directory: {0}")]
+    Files(#[from] FilesError),
     #[error("cannot start the shards: {0}")]
     Shards(ShardsError),
     #[error("a shard cannot start: {0}")]
@@ -225,6 +231,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     if identity.wal_dir.is_some() && config.wal_dir.is_none() {
         locks.push(DirectoryLock::acquire(wal_root)?);
     }
+    super::file_access::check(&config.data_dir, wal_root)?;
     copy_on_write::prepare(wal_root)
         .map_err(|source| PreflightError::NotWritable { path: wal_root.to_owned(), source })?;
     let shards = config.shards.unwrap_or(identity.shards);
@@ -319,6 +326,9 @@ fn choose_runtime(config: &ServerConfig) -> Result<Runtime, StartError> {
 fn open_identity(config: &ServerConfig, disk: &dyn Disk) -> Result<Identity, StartError> {
     let loaded = Identity::load(disk, &config.data_dir, config.node_id)?;
     let is_new = loaded.is_none();
+    if is_new {
+        super::completeness::check_new(disk, &config.data_dir)?;
+    }
     let identity = loaded.unwrap_or_else(|| {
         let shards = config.shards.unwrap_or_else(|| default_shard_count(usable_cpu_count()));
         Identity::new(config.node_id, new_directory_id(), shards)

@@ -181,6 +181,14 @@ pub enum Bug {
     DeadLetterEarly,
     /// A record is archived although its write to the dead-letter topic has failed temporarily.
     DeadLetterNotRepeated,
+    /// A replica whose files cannot be opened is deleted, whatever the error and whether or not a leader exists.
+    UnopenedReplicaDeleted,
+    /// A shard's missing or outdated WAL is used as it is.
+    MissingWalIsEmpty,
+    /// A cluster deletes objects without checking that it still owns them.
+    DeletesWithoutOwnership,
+    /// A restore does not exclude the objects of a history that was abandoned.
+    AbandonedHistoryRestored,
 }
 
 #[cfg(debug_assertions)]

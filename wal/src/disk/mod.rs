@@ -17,6 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 mod aligned;
+pub(crate) mod destroy;
 mod direct;
 mod origins;
 pub mod os;
@@ -122,6 +123,11 @@ pub trait DiskFile: Send + Sync {
     fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()>;
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
+    /// Frees the blocks of a range, which then reads as zeros. The file must not be mapped.
+    fn punch_hole(&self, _position: u64, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns the length of the file in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Makes everything written so far, and the length, durable.
@@ -264,6 +270,22 @@ pub fn read_file(disk: &dyn Disk, path: &Path, limit: usize) -> io::Result<Vec<u
     let mut contents = vec![0; len];
     file.read_exact_at(&mut contents, 0)?;
     Ok(contents)
+}
+
+/// Returns whether a read failed because of the data or the device, rather than the process's environment.
+#[must_use]
+pub fn is_unreadable_data(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    match Errno::from_io_error(error) {
+        // File systems report a failed checksum with the second and third code, and a mapping gives the last two.
+        Some(code) => {
+            [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::FAULT, Errno::HWPOISON].contains(&code)
+        }
+        None => matches!(
+            error.kind(),
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::Other
+        ),
+    }
 }
 
 // The former names, kept for existing callers.

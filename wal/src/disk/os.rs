@@ -256,6 +256,15 @@ impl DiskFile for OsFile {
         Ok(())
     }
 
+    fn punch_hole(&self, position: u64, len: u64) -> io::Result<()> {
+        Ok(rustix::fs::fallocate(
+            &self.file,
+            FallocateFlags::KEEP_SIZE | FallocateFlags::PUNCH_HOLE,
+            position,
+            len,
+        )?)
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
     }

@@ -13,6 +13,7 @@ use super::jobs::fatal;
 use super::names::{METADATA_FILE, Part, PartitionIdentity, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::end_mark;
 use crate::batch::LENGTH_PREFIX_BYTES;
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
@@ -72,11 +73,11 @@ impl AppendJob {
         for (files, ..) in created {
             self.cache.forget(files);
             for part in Part::ALL {
-                let _ = disk.remove_file(&files.path(part));
+                let _ = destroy::remove_file(disk, &files.path(part), Reason::InWal);
             }
         }
         for snapshot in &self.snapshots {
-            let _ = disk.remove_file(&snapshot_path(&self.dir, snapshot.offset));
+            let _ = destroy::remove_file(disk, &snapshot_path(&self.dir, snapshot.offset), Reason::NoRecords);
         }
     }
 
@@ -115,7 +116,7 @@ impl AppendJob {
                 let file = self.cache.writer(disk, files, part).map_err(failed)?;
                 if *created && stale_to == 0 {
                     // Drops the bytes that an earlier attempt may have left; no reader has mapped them.
-                    file.set_len(0).map_err(failed)?;
+                    destroy::truncate(&*file, 0, Reason::InWal).map_err(failed)?;
                 }
                 reserve(&*file, at, bytes).map_err(failed)?;
             }
@@ -265,7 +266,7 @@ fn reserve(file: &dyn DiskFile, at: u64, bytes: u64) -> std::io::Result<()> {
 fn write_whole(disk: &dyn Disk, path: &std::path::Path, contents: &[u8]) -> Result<(), FilesError> {
     let write = || {
         let file = disk.open(path, OpenMode::ReadWrite)?;
-        file.set_len(0)?;
+        destroy::truncate(&*file, 0, Reason::NoRecords)?;
         file.write_all_at(contents, 0)
     };
     write().map_err(|error| FilesError::write(path, "writing", error))

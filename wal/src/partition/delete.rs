@@ -9,6 +9,7 @@ use super::error::FilesError;
 use super::jobs::{FileJob, Work, move_directory};
 use super::names::{DELETE_SUFFIX, PartitionIdentity, STRAY_SUFFIX, topic_id_in, topic_id_text};
 use crate::disk::Disk;
+use crate::disk::destroy::{self, Reason};
 
 /// The result of [`sweep`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +50,19 @@ pub fn sweep(
     data_dir: &Path,
     known: &BTreeSet<PartitionIdentity>,
 ) -> Result<SweepReport, FilesError> {
+    sweep_except(disk, data_dir, known, &BTreeSet::new())
+}
+
+/// Like [`sweep`], but leaves the directories named in `needed` in place, whatever their `partition.metadata` says.
+///
+/// # Errors
+/// If a disk operation fails.
+pub fn sweep_except(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    known: &BTreeSet<PartitionIdentity>,
+    needed: &BTreeSet<String>,
+) -> Result<SweepReport, FilesError> {
     let mut report = SweepReport::default();
     if !disk.exists(data_dir).map_err(|error| FilesError::read(data_dir, error))? {
         return Ok(report);
@@ -58,8 +72,9 @@ pub fn sweep(
     let entries = disk.list_dir(data_dir).map_err(|error| FilesError::read(data_dir, error))?;
     for entry in entries.iter().filter(|entry| entry.is_dir && !entry.name.ends_with(STRAY_SUFFIX)) {
         let path = data_dir.join(&entry.name);
-        if entry.name.ends_with(DELETE_SUFFIX) && entry.name.contains('.') {
-            disk.remove_dir_all(&path).map_err(|error| FilesError::write(&path, "removing", error))?;
+        if is_retired(&entry.name) {
+            destroy::remove_directory(disk, &path, Reason::Retired)
+                .map_err(|error| FilesError::write(&path, "removing", error))?;
             report.removed.push(path);
             continue;
         }
@@ -70,19 +85,30 @@ pub fn sweep(
             // durable data.
             None => known.iter().any(|(name, _)| *name == entry.name),
         };
-        if is_known {
+        if is_known || needed.contains(&entry.name) {
             continue;
         }
         let id = topic_id.unwrap_or_else(|| "unknown".to_owned());
         let aside = free_name(disk, data_dir, &entry.name, &id)?;
-        report.stray.extend(move_directory(disk, &path, aside)?);
+        report.stray.extend(move_directory(disk, &path, aside, None)?);
     }
     Ok(report)
 }
 
+/// Returns whether chronik gave a directory this name in order to remove it.
+fn is_retired(name: &str) -> bool {
+    let id = name.strip_suffix(DELETE_SUFFIX).and_then(|rest| rest.rsplit_once('.'));
+    name == super::pool::DIRECTORY || id.is_some_and(|(_, id)| id.len() == topic_id_text([0; 16]).len())
+}
+
 /// Returns the path `<name>.<topic id>-stray`. Shortens a name that is too long, and adds a number if the
 /// path already exists.
-fn free_name(disk: &dyn Disk, data_dir: &Path, name: &str, id: &str) -> Result<PathBuf, FilesError> {
+pub(super) fn free_name(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    name: &str,
+    id: &str,
+) -> Result<PathBuf, FilesError> {
     let short: String = name.chars().take(200).collect();
     let mut number = 0_u32;
     loop {

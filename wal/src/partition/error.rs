@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::lacks_descriptor;
+use crate::disk::{is_unreadable_data, lacks_descriptor};
 
 /// An error of the partition files. Cheap to clone, because one failed job may have to be reported to many
 /// waiters.
@@ -87,6 +87,17 @@ impl FilesError {
     #[must_use]
     pub fn lacks_descriptor(&self) -> bool {
         matches!(self, Self::Read { source, .. } if lacks_descriptor(source))
+    }
+
+    /// Whether stored data is missing or wrong, or the device cannot read it. Permissions, a read-only mount, a
+    /// resource limit and a newer format are not corruption (core/docs/safety.md, rule 37).
+    #[must_use]
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            Self::Damaged { .. } | Self::Gone { .. } | Self::Identity { .. } => true,
+            Self::Read { source, .. } => is_unreadable_data(source),
+            Self::NoSpace { .. } | Self::Occupied { .. } | Self::Fatal { .. } | Self::Version { .. } => false,
+        }
     }
 
     /// Converts the I/O error of a call that modifies the disk.

@@ -14,6 +14,8 @@ use super::error::FilesError;
 use super::names::{DELETED, EPOCHS_FILE, Part, SegmentFiles, topic_id_in, topic_id_text};
 use super::pool::PoolJob;
 use super::read::{ReadBatches, SegmentView};
+use super::set_aside::{ReleaseJob, SetAsideJob};
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{self, Disk, RetryOnEmfile};
 use crate::entry::LogEntry;
 use crate::types::{KafkaOffset, RaftIndex};
@@ -42,6 +44,8 @@ pub(super) enum Work {
     },
     RemoveDirectory(PathBuf),
     Pool(PoolJob),
+    SetAside(SetAsideJob),
+    Release(ReleaseJob),
     Read {
         view: SegmentView,
         from: KafkaOffset,
@@ -122,20 +126,26 @@ impl FileJob {
                 files.run(patient);
                 FileDone::Unlinked(Ok(()))
             }
-            Work::Unlink(paths) => FileDone::Unlinked(unlink_all(patient, &paths)),
+            Work::Unlink(paths) => FileDone::Unlinked(unlink_all(patient, &paths, Reason::Retired).map(drop)),
             Work::Delete { cache, segments, topic_id, from, to } => {
                 // A partition without files has no directory, so a directory with this name may belong to a
                 // newer partition. Check the topic id.
                 let own = topic_id_in(patient, &from).is_some_and(|id| id == topic_id_text(topic_id));
-                let moved = if own { move_directory(patient, &from, to) } else { Ok(None) };
+                let moved = if own {
+                    move_directory(patient, &from, to, Some(Reason::ReplicaRemoved))
+                } else {
+                    Ok(None)
+                };
                 segments.iter().for_each(|files| cache.forget(files));
                 FileDone::Moved(moved)
             }
             Work::RemoveDirectory(path) => {
-                let removed = patient.remove_dir_all(&path);
+                let removed = destroy::remove_directory(patient, &path, Reason::Retired).map(drop);
                 FileDone::Unlinked(removed.map_err(|error| FilesError::write(&path, "removing", error)))
             }
             Work::Pool(job) => job.run(patient),
+            Work::SetAside(job) => FileDone::Moved(job.run(patient)),
+            Work::Release(job) => FileDone::Unlinked(job.run(patient)),
             Work::Read { view, from, up_to, max_bytes, min_one_batch, hides_empty } => {
                 let read = view.read(disk, from, up_to, max_bytes, min_one_batch);
                 FileDone::Read(read.map(|read| match hides_empty {
@@ -167,6 +177,8 @@ impl std::fmt::Debug for FileJob {
             Work::Delete { .. } => "FileJob::Delete",
             Work::RemoveDirectory(_) => "FileJob::RemoveDirectory",
             Work::Pool(_) => "FileJob::Pool",
+            Work::SetAside(_) => "FileJob::SetAside",
+            Work::Release(_) => "FileJob::Release",
             Work::Read { .. } => "FileJob::Read",
             Work::Entries { .. } => "FileJob::Entries",
             Work::FindTime { .. } => "FileJob::FindTime",
@@ -234,7 +246,7 @@ impl SnapshotJob {
         let failed = |error| FilesError::write(&self.dir, "writing a producer snapshot", error);
         // ORDER: the new snapshot and its name are durable before an older one is removed.
         disk::replace_file(disk, &self.path, &self.bytes).map_err(failed)?;
-        unlink_all(disk, &self.obsolete)
+        unlink_all(disk, &self.obsolete, Reason::NoRecords).map(drop)
     }
 }
 
@@ -276,35 +288,41 @@ pub(super) fn deleted_path(path: &Path) -> PathBuf {
 }
 
 fn rename_deleted(disk: &dyn Disk, path: &Path) -> Result<(), FilesError> {
-    match disk.rename(path, &deleted_path(path)) {
-        Ok(()) => Ok(()),
-        // Already renamed by an earlier job that failed partway.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(FilesError::write(path, "renaming", error)),
-    }
+    // The file is missing if an earlier job failed partway.
+    let renamed = destroy::rename(disk, path, &deleted_path(path), Reason::BelowLogStart);
+    renamed.map(drop).map_err(|error| FilesError::write(path, "renaming", error))
 }
 
-fn unlink_all(disk: &dyn Disk, paths: &[PathBuf]) -> Result<(), FilesError> {
-    for path in paths {
-        match disk.remove_file(path) {
-            Ok(()) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(FilesError::write(path, "unlinking", error)),
-        }
-    }
-    Ok(())
+/// Unlinks the paths that exist. Returns true if any did.
+pub(super) fn unlink_all(
+    disk: &dyn Disk,
+    paths: impl IntoIterator<Item = impl AsRef<Path>>,
+    reason: Reason,
+) -> Result<bool, FilesError> {
+    paths.into_iter().try_fold(false, |any, path| {
+        let path = path.as_ref();
+        Ok(any
+            | destroy::remove_file(disk, path, reason)
+                .map_err(|error| FilesError::write(path, "unlinking", error))?)
+    })
 }
 
+/// Durably renames a directory. `reason` is set if the directory will be removed under its new name.
 pub(super) fn move_directory(
     disk: &dyn Disk,
     from: &Path,
     to: PathBuf,
+    reason: Option<Reason>,
 ) -> Result<Option<PathBuf>, FilesError> {
     let failed = |error| FilesError::write(from, "moving aside", error);
     if !disk.exists(from).map_err(failed)? {
         return Ok(None);
     }
-    disk.rename(from, &to).map_err(failed)?;
+    match reason {
+        Some(reason) => destroy::rename(disk, from, &to, reason).map(drop),
+        None => disk.rename(from, &to),
+    }
+    .map_err(failed)?;
     // ORDER: the deletion is durable before the partition is forgotten (core/docs/safety.md, rule 19).
     disk::sync_parent(disk, from).map_err(failed)?;
     Ok(Some(to))

@@ -17,7 +17,7 @@
 //!
 //! Reading order: this file, `segment`, `write` (built on `append`), `ahead`, `read` (built on `view`,
 //! `mapped`, `read_past`, `index`), `retention`, `open` (built on `open_segment`, `scan`), `salvage`,
-//! `delete`. `jobs` is the code that helper threads run.
+//! `beyond_wal`, `set_aside`, `delete`. `jobs` is the code that helper threads run.
 //!
 //! `compact` rewrites the closed segments of a compacted topic without their superseded records.
 //!
@@ -27,7 +27,7 @@
 //! - At most one job that changes files is in flight. Reads run concurrently with that job. A read sees only
 //!   the bytes that had been written when the read job was created.
 //! - Only the data up to [`PartitionLog::synced`] is durable, and checkpoints in the shard's WAL record that
-//!   point. At startup, everything beyond the checkpoint is truncated unconditionally, because the WAL still
+//!   point. At startup, everything beyond the checkpoint is truncated, because the WAL still
 //!   has it.
 //! - Every segment except the last is sealed, holds at least one batch, and is immutable. Compaction replaces
 //!   segments instead of modifying them.
@@ -41,11 +41,13 @@
 mod ahead;
 mod append;
 mod append_job;
+mod beyond_wal;
 mod cache;
 mod compact;
 mod delete;
 mod dump;
 mod error;
+mod headers;
 mod index;
 mod jobs;
 mod mapped;
@@ -60,6 +62,7 @@ mod retention;
 mod salvage;
 mod scan;
 mod segment;
+mod set_aside;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -73,7 +76,7 @@ use std::sync::Arc;
 pub use append::ProducerSnapshot;
 pub use cache::FileCache;
 pub use compact::{Compactable, Compaction, CompactionLimits, CompactionPolicy, CompactionStep, Replacement};
-pub use delete::{SweepReport, sweep};
+pub use delete::{SweepReport, sweep, sweep_except};
 pub use dump::dump_log;
 pub use error::FilesError;
 pub(crate) use index::VERSION as INDEX_VERSION;
@@ -86,6 +89,7 @@ pub(crate) use raft_log_file::COMPACTED as RAFT_FILE_VERSION;
 pub use raft_log_file::TermRun;
 pub use read::{READ_BYTES_MAX, ReadBatches};
 pub use salvage::{SalvageTo, Salvaged};
+pub use set_aside::SetAside;
 pub use write::APPEND_BYTES_MAX;
 
 use raft_log_file::RaftFileHeader;

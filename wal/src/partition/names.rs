@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::error::FilesError;
 use super::jobs::fatal;
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{self, Disk, DiskFile};
 use crate::types::{KafkaOffset, RaftGroupId};
 
@@ -55,7 +56,12 @@ impl PartitionIdentity {
     /// too long for a file system.
     #[must_use]
     pub(super) fn deleted_name(&self) -> String {
-        let tail = format!("-{}.{}{DELETE_SUFFIX}", self.partition, topic_id_text(self.topic_id));
+        self.name_with_id(DELETE_SUFFIX)
+    }
+
+    /// Returns `<topic>-<partition>.<topic id><suffix>`, shortened in the same way.
+    pub(super) fn name_with_id(&self, suffix: &str) -> String {
+        let tail = format!("-{}.{}{suffix}", self.partition, topic_id_text(self.topic_id));
         let room = NAME_BYTES_MAX - tail.len();
         let mut end = self.topic.len().min(room);
         while !self.topic.is_char_boundary(end) {
@@ -68,6 +74,13 @@ impl PartitionIdentity {
     /// Raft group id.
     pub(super) fn metadata_text(&self) -> String {
         format!("version: 0\ntopic_id: {}\ngroup_id: {}\n", topic_id_text(self.topic_id), self.group)
+    }
+
+    /// Returns whether a directory has a complete `partition.metadata` of another partition.
+    pub(super) fn is_foreign(&self, disk: &dyn Disk, dir: &Path) -> bool {
+        let bytes = disk::read_file(disk, &dir.join(METADATA_FILE), METADATA_BYTES_MAX).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        text.contains("\ngroup_id: ") && text.ends_with('\n') && text != self.metadata_text()
     }
 
     /// Checks that the `partition.metadata` of a directory matches this identity.
@@ -192,7 +205,8 @@ impl SegmentFiles {
     /// no zeros after their batches, so the stale bytes must not reappear after a crash.
     pub(super) fn cut_log(&self, file: &dyn DiskFile, len: u64) -> Result<(), FilesError> {
         let path = self.path(Part::Log);
-        file.set_len(len).map_err(|error| FilesError::write(&path, "truncating", error))?;
+        destroy::truncate(file, len, Reason::NeverCommitted)
+            .map_err(|error| FilesError::write(&path, "truncating", error))?;
         if self.stale_to.swap(0, Ordering::AcqRel) > len {
             file.fdatasync().map_err(|error| fatal(&path, "fdatasync", error))?;
         }

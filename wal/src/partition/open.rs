@@ -1,7 +1,8 @@
 //! Opens a partition's files at startup.
 //!
 //! The checkpoint in the shard's WAL records how far the files were durable. Everything beyond the checkpoint
-//! is truncated unconditionally, and appended again from the WAL (core/docs/safety.md, rule 4). Everything
+//! is truncated, and appended again from the WAL (core/docs/safety.md, rule 4). The caller must first have checked
+//! with [`PartitionLog::beyond_wal`] that the WAL has those records. Everything
 //! before the checkpoint must be present: missing bytes are reported as corruption and never cause a
 //! truncation.
 //!
@@ -23,6 +24,7 @@ use super::append::ProducerSnapshot;
 use super::append_job::snapshot_path;
 use super::compact::finish_replacements;
 use super::error::FilesError;
+use super::jobs::unlink_all;
 use super::names::{
     COMPACTED, DELETED, Part, PartitionIdentity, REPLACING, file_name, log_path, parse_name, topic_id_in,
     topic_id_text,
@@ -31,6 +33,7 @@ use super::open_segment::{Opener, missing};
 use super::segment::Segment;
 use super::write::DirtySegment;
 use super::{FileLimits, FileStore, PartitionLog};
+use crate::disk::destroy::Reason;
 use crate::disk::{self, Disk};
 use crate::entry::{FlushPoint, LogStart};
 use crate::placing::PlacedBehind;
@@ -109,7 +112,14 @@ impl PartitionLog {
     /// If a disk operation fails.
     pub fn remove_snapshots_above(&mut self, disk: &dyn Disk, end: KafkaOffset) -> Result<(), FilesError> {
         let above = self.snapshots.split_off(&end.plus(1));
-        remove_all(disk, &self.dir, above.into_iter().map(|offset| snapshot_path(&self.dir, offset)))
+        if unlink_all(
+            disk,
+            above.into_iter().map(|offset| snapshot_path(&self.dir, offset)),
+            Reason::NoRecords,
+        )? {
+            sync_removals(disk, &self.dir)?;
+        }
+        Ok(())
     }
 }
 
@@ -123,6 +133,9 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
         let what = format!("it belongs to topic id {id}, not to {}", topic_id_text(log.identity.topic_id));
         return Err(FilesError::Identity { dir: log.dir, what });
     }
+    if log.identity.is_foreign(disk, &log.dir) {
+        log.identity.check(disk, &log.dir)?;
+    }
     let mut listing = Listing::read(disk, &log.dir)?;
     if owner.is_some() && log.start.base_offset > KafkaOffset(0) {
         log.snapshots = listing.snapshots.split_off(&log.start.base_offset);
@@ -132,7 +145,9 @@ fn open_empty(disk: &dyn Disk, mut log: PartitionLog) -> Result<Opened, FilesErr
     // The removals are not synced. Nothing in this directory is valid until a checkpoint refers to it, and
     // the directory is synced before that checkpoint. There may be thousands of such directories after a
     // crash, and each fsync takes a millisecond.
-    unlink(disk, files.chain(snapshots).chain(listing.leftovers))?;
+    unlink_all(disk, files, Reason::InWal)?;
+    unlink_all(disk, snapshots, Reason::NoRecords)?;
+    unlink_all(disk, listing.leftovers, Reason::Retired)?;
     let snapshot = newest_snapshot(disk, &log)?;
     // If snapshots were kept, the next append must not rewrite `partition.metadata`. A crash during the
     // rewrite could leave the snapshots without that file.
@@ -152,9 +167,6 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
         let path = log.dir.join(file_name(point.segment_base, "log"));
         return Err(FilesError::damaged(&path, 0, "the segment that the checkpoint refers to is missing"));
     }
-    // Newest first, so that a crash leaves no gap between the segments.
-    let files = gone.iter().rev().flat_map(|base| segment_paths(&log.dir, *base));
-    remove_all(disk, &log.dir, files.chain(listing.leftovers))?;
 
     for base in kept {
         let opener = Opener { disk, log: &log, base };
@@ -170,6 +182,16 @@ fn open_at(disk: &dyn Disk, mut log: PartitionLog, point: FlushPoint) -> Result<
         };
         check_follows(&log, &segment)?;
         log.segments.push_back(segment);
+    }
+    // ORDER: files are removed only once the others have opened, so a corrupt replica keeps them all. The newest
+    // go first, so that a crash leaves no gap between the segments.
+    let mut has_removed = false;
+    for base in gone.into_iter().rev() {
+        let reason = if base > point.segment_base { Reason::InWal } else { Reason::BelowLogStart };
+        has_removed |= unlink_all(disk, segment_paths(&log.dir, base), reason)?;
+    }
+    if unlink_all(disk, listing.leftovers, Reason::Retired)? || has_removed {
+        sync_removals(disk, &log.dir)?;
     }
     let head = log.segments[0].shape.head;
     let (index, term) = (RaftIndex(head.first_index.0 - 1), head.previous_term);
@@ -253,27 +275,9 @@ fn segment_paths(dir: &Path, base: KafkaOffset) -> [PathBuf; 3] {
     Part::ALL.map(|part| dir.join(file_name(base, part.extension())))
 }
 
-fn remove_all(disk: &dyn Disk, dir: &Path, paths: impl Iterator<Item = PathBuf>) -> Result<(), FilesError> {
-    if unlink(disk, paths)? {
-        // ORDER: the removals are durable before new files of the same names are written.
-        disk.sync_dir(dir).map_err(|error| FilesError::write(dir, "fsync of the directory", error))?;
-    }
-    Ok(())
-}
-
-/// Unlinks the paths that exist. Returns true if any did.
-fn unlink(disk: &dyn Disk, paths: impl Iterator<Item = PathBuf>) -> Result<bool, FilesError> {
-    let mut any = false;
-    for path in paths {
-        match disk.remove_file(&path) {
-            Ok(()) => any = true,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => {
-                return Err(FilesError::write(&path, "removing files beyond the checkpoint", error));
-            }
-        }
-    }
-    Ok(any)
+/// ORDER: removals are durable before new files of the same names are written.
+fn sync_removals(disk: &dyn Disk, dir: &Path) -> Result<(), FilesError> {
+    disk.sync_dir(dir).map_err(|error| FilesError::write(dir, "fsync of the directory", error))
 }
 
 fn newest_snapshot(disk: &dyn Disk, log: &PartitionLog) -> Result<Option<ProducerSnapshot>, FilesError> {

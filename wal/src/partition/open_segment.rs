@@ -12,6 +12,7 @@ use super::raft_log_file::{NonBatchEntry, RAFT_FILE_BYTES_MAX, RaftFile, RaftRec
 use super::scan::{Scan, rewind};
 use super::segment::{Segment, SegmentSummary};
 use super::view::LogView;
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{self, Disk, OpenMode};
 use crate::entry::FlushPoint;
 use crate::frame::BLOCK;
@@ -245,10 +246,10 @@ impl Opener<'_> {
             let file = self.disk.open(&path, OpenMode::ReadWrite)?;
             let end = index::entry_position(kept);
             if kept == 0 {
-                file.set_len(0)?;
+                destroy::truncate(&*file, 0, Reason::NoRecords)?;
                 file.write_all_at(&shape.index_origin().header(), 0)?;
             } else if file.len()? != end {
-                file.set_len(end)?;
+                destroy::truncate(&*file, end, Reason::NoRecords)?;
             }
             if !entries.is_empty() {
                 file.write_all_at(entries, end)?;
@@ -269,7 +270,8 @@ impl Opener<'_> {
             for middle in middles.chain(std::iter::once(range.end..range.end)) {
                 let gap_end = middle.start.min(range.end);
                 for position in (at..gap_end).step_by(BLOCK) {
-                    file.write_all_at(&zeros(BLOCK.min((gap_end - position) as usize)), position)?;
+                    let zeros = zeros(BLOCK.min((gap_end - position) as usize));
+                    destroy::overwrite(&*file, &zeros, position, Reason::InWal)?;
                 }
                 at = middle.end;
             }
@@ -286,7 +288,7 @@ impl Opener<'_> {
         let path = files.path(part);
         let cut = self.disk.open(&path, OpenMode::ReadWrite).and_then(|file| {
             if file.len()? != len {
-                file.set_len(len)?;
+                destroy::truncate(&*file, len, Reason::InWal)?;
             }
             if durably { file.fdatasync() } else { Ok(()) }
         });

@@ -19,13 +19,14 @@ use super::FileStore;
 use super::error::FilesError;
 use super::jobs::{FileDone, FileJob, Work, fatal};
 use super::names::parse_name;
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{self, Disk, OpenMode};
 use crate::frame::BLOCK;
 use crate::placing::zeros;
 use crate::planted::{Bug, is_planted};
 
 /// Name of the pool's directory, next to the partition directories.
-const DIRECTORY: &str = "segment.pool-delete";
+pub(super) const DIRECTORY: &str = "segment.pool-delete";
 
 /// The pool uses at most `1 / SPARE_PART` of the free disk space that exceeds the disk reserve.
 const SPARE_PART: u64 = 8;
@@ -88,7 +89,7 @@ impl SegmentPool {
         let Some(Pooled { path, .. }) = longest else { return Ok(0) };
         let Some(len) = prepare(disk, &path).ok().flatten().filter(|_| disk.rename(&path, to).is_ok()) else {
             // If this fails, the next startup deletes the file.
-            let _ = disk.remove_file(&path);
+            let _ = destroy::remove_file(disk, &path, Reason::Retired);
             return Ok(0);
         };
         sync_rename(disk, &path, to)?;
@@ -104,10 +105,10 @@ fn prepare(disk: &dyn Disk, path: &Path) -> io::Result<Option<u64>> {
         return Ok(None);
     }
     // Startup checks for stale bytes only in files whose length is a whole number of blocks.
-    file.set_len(len)?;
+    destroy::truncate(&*file, len, Reason::Retired)?;
     // A file restored from a backup may have holes, and a direct write must not fail on a full disk.
     file.allocate(0, len)?;
-    file.write_all_at(&zeros(BLOCK), 0)?;
+    destroy::overwrite(&*file, &zeros(BLOCK), 0, Reason::Retired)?;
     file.fdatasync()?;
     Ok(Some(len))
 }
@@ -205,7 +206,7 @@ impl PoolJob {
         while let Some(file) = pool.change(|files| files.first().is_some_and(is_due).then(|| files.remove(0)))
         {
             // If this fails, the next startup deletes the file.
-            let _ = disk.remove_file(&file.path);
+            let _ = destroy::remove_file(disk, &file.path, Reason::Retired);
         }
     }
 }

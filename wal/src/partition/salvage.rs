@@ -23,7 +23,7 @@ use super::segment::SegmentSummary;
 use super::{FileLimits, FileStore, PartitionIdentity, PartitionLog};
 use crate::batch::BatchInfo;
 use crate::disk::{self, Disk, OpenMode, replace_file};
-use crate::entry::{FlushPoint, LogStart};
+use crate::entry::{FlushPoint, LogEntry, LogStart};
 use crate::types::{KafkaOffset, RaftIndex};
 
 /// The point up to which the files may be salvaged.
@@ -72,8 +72,9 @@ impl PartitionLog {
             return Ok(salvaged);
         }
         salvaged.unnamed = is_unnamed(disk, &log)?;
-        if let Err(error @ FilesError::Damaged { .. }) = finish_replacements(disk, &log.dir) {
-            salvaged.damage = Some(error.to_string());
+        match finish_replacements(disk, &log.dir) {
+            Err(error) if error.is_corruption() => salvaged.damage = Some(error.to_string()),
+            finished => finished?,
         }
         if salvaged.unnamed {
             salvaged.damage =
@@ -124,6 +125,27 @@ impl PartitionLog {
         disk.sync_dir(&dir).map_err(|error| FilesError::write(&dir, "fsync of the directory", error))
     }
 
+    /// Returns the salvaged entries that are not batches.
+    ///
+    /// # Errors
+    /// If a disk operation fails, or the files were corrupted after they were salvaged.
+    pub fn salvaged_entries(
+        disk: &dyn Disk,
+        store: &FileStore,
+        identity: &PartitionIdentity,
+        salvaged: &Salvaged,
+    ) -> Result<Vec<LogEntry>, FilesError> {
+        let log = Self::new(store, identity.clone(), salvaged.start, FileLimits::default());
+        let (mut entries, last) = (Vec::new(), salvaged.end.unwrap_or_default().index);
+        for (base, _) in &salvaged.segments {
+            let opener = Opener { disk, log: &log, base: *base };
+            let (others, _) =
+                sort_records(&opener.raft_file(&opener.files(), |record| record.index() <= last)?);
+            entries.extend(others.into_iter().map(|other| other.entry));
+        }
+        Ok(entries)
+    }
+
     /// Calls `take` for every salvaged batch.
     ///
     /// # Errors
@@ -162,6 +184,7 @@ fn is_unnamed(disk: &dyn Disk, log: &PartitionLog) -> Result<bool, FilesError> {
     let own = super::names::topic_id_text(log.identity.topic_id);
     match super::names::topic_id_in(disk, &log.dir) {
         Some(id) if id != own => Err(error),
+        _ if !error.is_corruption() || log.identity.is_foreign(disk, &log.dir) => Err(error),
         _ => Ok(true),
     }
 }
@@ -387,9 +410,8 @@ impl Walk<'_> {
         error: FilesError,
         kept: Option<(KafkaOffset, SegmentSummary)>,
     ) -> Result<bool, FilesError> {
-        match error {
-            FilesError::Version { .. } | FilesError::Identity { .. } => return Err(error),
-            _ => {}
+        if !error.is_corruption() {
+            return Err(error);
         }
         let what = match error {
             FilesError::Damaged { path, position, what } => {

@@ -45,6 +45,8 @@ struct Replay<'a> {
     /// The highest WAL write number in any valid write header, including the headers of torn writes.
     newest_seen: WalWriteNumber,
     torn_tail: bool,
+    /// The first loss that no earlier startup has recorded.
+    incomplete: Option<String>,
 }
 
 /// Replays all live segments.
@@ -60,6 +62,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         last: WalWriteNumber(0),
         newest_seen: WalWriteNumber(0),
         torn_tail: false,
+        incomplete: None,
     };
     let mut oldest_live = WalSeq(0);
     for slot in slots {
@@ -90,6 +93,7 @@ pub(super) fn replay(slots: &[Slot], identity: &WalIdentity, partitions: (&dyn D
         last_turn: replay.last,
         torn_tail: replay.torn_tail,
         has_lost_cache: false,
+        incomplete: replay.incomplete,
         live: replay.live,
         slots: Vec::new(),
         ledger,
@@ -124,6 +128,7 @@ impl Replay<'_> {
 
     /// Records a loss after the segments replayed so far.
     fn gap(&mut self, reason: String) {
+        self.incomplete.get_or_insert_with(|| reason.clone());
         self.damage.mark_all_corrupt(reason);
         self.gaps.push((self.live.len(), None));
     }
@@ -158,6 +163,9 @@ impl Replay<'_> {
                 "segment {sequence} is missing, or is a placeholder for a loss that an earlier startup \
                      found"
             ));
+            if accepted.end > FIRST_TURN {
+                self.incomplete.get_or_insert_with(|| format!("segment {sequence} is missing"));
+            }
             self.gaps.push((self.live.len(), Some(sequence)));
             return;
         };
@@ -243,6 +251,9 @@ impl Replay<'_> {
                     self.damage.mark_all_corrupt(reason);
                     let later = scan.find_later_write(position + BLOCK as u64, self.last).ok().flatten();
                     if later.is_none() && !accepted {
+                        self.incomplete.get_or_insert_with(|| {
+                            format!("the end of segment {} cannot be read", live.sequence)
+                        });
                         self.gaps.push((self.live.len() + 1, None));
                     }
                     later

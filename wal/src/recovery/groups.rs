@@ -119,7 +119,18 @@ impl GroupBuilder {
     /// Applies a checkpoint. A checkpoint covers all Raft groups, so it replaces the previous checkpoint.
     /// Entries up to its flush points are dropped.
     fn checkpoint(&mut self, points: Vec<(RaftGroupId, FlushPoint)>) {
-        self.flushed = points.into_iter().collect();
+        // A process that could not read the previous checkpoint has repeated an older one for its corrupt replicas.
+        let newest = |(group, point): (RaftGroupId, FlushPoint)| {
+            (
+                group,
+                self.flushed
+                    .get(&group)
+                    .copied()
+                    .filter(|before| before.index > point.index)
+                    .unwrap_or(point),
+            )
+        };
+        self.flushed = points.into_iter().map(newest).collect();
         for (group, point) in &self.flushed {
             if let Some(building) = self.groups.get_mut(group) {
                 building.entries = building.entries.split_off(&point.index.next());

@@ -42,11 +42,13 @@ use crate::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalSeq, WalWriteNu
 mod chain;
 mod dump;
 mod groups;
+pub(crate) mod mark;
 mod placed;
 mod reader;
 mod scan;
 
 pub use dump::{DumpError, dump_segment, is_segment};
+pub use mark::write_mark;
 pub use reader::{EntryFrame, EntryReader};
 
 /// Maximum number of slots to read: far more than any WAL size limit allows.
@@ -164,6 +166,7 @@ pub struct Recovered {
     /// Whether the machine stopped while the write cache was in use. Batches that existed only in the write
     /// cache may then be lost.
     pub has_lost_cache: bool,
+    incomplete: Option<String>,
     pub(crate) live: Vec<LiveSegment>,
     /// Sequence numbers of missing segments, each with the number of live segments before it.
     pub(crate) gaps: Vec<(usize, WalSeq)>,
@@ -174,6 +177,19 @@ pub struct Recovered {
 }
 
 impl Recovered {
+    /// Returns the evidence that files of the WAL are missing or older than they should be. Opening such a WAL would
+    /// make the loss permanent, although the operator may still have the files.
+    #[must_use]
+    pub fn incomplete(&self) -> Option<&str> {
+        self.incomplete.as_deref()
+    }
+
+    /// Records such evidence. Every Raft group of the shard may have lost data.
+    pub fn mark_incomplete(&mut self, evidence: String) {
+        self.incomplete.get_or_insert_with(|| evidence.clone());
+        self.damage.mark_all_corrupt(evidence);
+    }
+
     /// The result of a recovery without a WAL.
     #[must_use]
     pub fn nothing() -> Self {
@@ -183,6 +199,7 @@ impl Recovered {
             last_turn: WalWriteNumber(0),
             torn_tail: false,
             has_lost_cache: false,
+            incomplete: None,
             live: Vec::new(),
             gaps: Vec::new(),
             slots: Vec::new(),
@@ -230,6 +247,13 @@ pub fn recover(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalErro
     let slots = read_slots(disk, config)?;
     let mut recovered = chain::replay(&slots, &config.identity, (disk, &config.partitions));
     recovered.slots = slots;
+    if let Some(marked) = mark::read(disk, config).filter(|marked| *marked > recovered.last_turn) {
+        recovered.mark_incomplete(format!(
+            "the WAL ends at write {}, but {} shows that write {marked} was durable",
+            recovered.last_turn,
+            mark::path(config).display()
+        ));
+    }
     Ok(recovered)
 }
 

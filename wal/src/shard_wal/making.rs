@@ -16,6 +16,7 @@ use std::path::PathBuf;
 
 use super::segments::{FreeSlot, Segment};
 use super::{WalConfig, slot_path};
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{AlignedBuffer, Disk, OpenMode, RetryOnEmfile};
 use crate::frame::{BLOCK, SegmentHeader, SegmentInfo};
 use crate::types::WalSeq;
@@ -161,7 +162,7 @@ impl WalJob {
                     Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
                     result => result?,
                 }
-                file.set_len(self.len)?;
+                destroy::truncate(&*file, self.len, Reason::WalSuperseded)?;
             }
             let len = usize::try_from(to - from).expect("a piece fits memory");
             let zeros = AlignedBuffer::new(len.next_multiple_of(HUGE_PAGE_BYTES))?;
@@ -172,10 +173,10 @@ impl WalJob {
         }
         let Some(header) = &self.header else { return Ok(()) };
         assert_eq!(header.len(), BLOCK, "the header block is one write");
-        file.write_all_at(header, 0)?;
+        destroy::overwrite(&*file, header, 0, Reason::WalSuperseded)?;
         file.fdatasync()?;
         if self.is_longer {
-            file.set_len(self.len)?;
+            destroy::truncate(&*file, self.len, Reason::WalSuperseded)?;
         }
         if self.is_new {
             disk.sync_dir(&self.directory)?;
@@ -183,10 +184,7 @@ impl WalJob {
         // ORDER: the header just synced records the oldest live segment, so recovery will not report these
         // files as missing.
         for path in &self.remove {
-            match disk.remove_file(path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                result => result?,
-            }
+            destroy::remove_file(disk, path, Reason::WalSuperseded)?;
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use zerocopy::little_endian::U32;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{Disk, OpenMode, WritableMapping, read_file, sync_parent};
 use crate::entry::{EntryKind, LogEntry};
 use crate::frame::{BLOCK, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
@@ -71,11 +72,11 @@ pub fn machine_boot_id() -> [u8; 36] {
 /// # Errors
 /// If a disk operation fails.
 pub fn remove_cache(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-    let path = cache_path(directory);
-    match disk.remove_file(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_parent(disk, &path)),
-    }
+    remove(disk, &cache_path(directory))
+}
+
+pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    if destroy::remove_file(disk, path, Reason::InWal)? { sync_parent(disk, path) } else { Ok(()) }
 }
 
 /// A blocking job that creates the file of a write cache.
@@ -97,7 +98,7 @@ impl CacheJob {
     /// # Errors
     /// If a disk operation fails. Nothing depends on the file yet, so the job may be retried.
     pub fn run(self, disk: &dyn Disk) -> io::Result<CacheFile> {
-        self.create(disk).inspect_err(|_| _ = disk.remove_file(&self.path))
+        self.create(disk).inspect_err(|_| _ = destroy::remove_file(disk, &self.path, Reason::NoRecords))
     }
 
     fn create(&self, disk: &dyn Disk) -> io::Result<CacheFile> {

@@ -7,14 +7,18 @@
 //! removed only once these batches are durable, so a crash at any step loses nothing.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
-use super::file::{self, Record, cache_path, remove_cache};
+use super::file::{self, Record, cache_path};
 use crate::disk::Disk;
 use crate::entry::{LogEntry, LogSink, LogStart};
 use crate::planted::{Bug, is_planted};
 use crate::recovery::{Recovered, RecoveredGroup, recover};
 use crate::shard_wal::{ShardWal, WalConfig, WalError};
 use crate::types::{PeerId, RaftGroupId, RaftIndex, Term};
+
+/// The name of a cache with batches of a corrupt replica. They are restored if the corruption is undone.
+const KEPT: &str = "write-cache.kept";
 
 type Records = BTreeMap<(RaftGroupId, PeerId, Term, RaftIndex), LogEntry>;
 
@@ -25,12 +29,36 @@ type Records = BTreeMap<(RaftGroupId, PeerId, Term, RaftIndex), LogEntry>;
 /// The errors of [`recover`], and failures to read the cache or write the WAL. The cache is kept in that
 /// case.
 pub fn recover_with_cache(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalError> {
-    let mut recovered = recover(disk, config)?;
-    let path = cache_path(&config.directory);
+    restore_cache(disk, config, recover(disk, config)?)
+}
+
+/// The second step of [`recover_with_cache`], for a caller that first checks the result of [`recover`].
+///
+/// # Errors
+/// As for [`recover_with_cache`].
+pub fn restore_cache(
+    disk: &dyn Disk,
+    config: &WalConfig,
+    recovered: Recovered,
+) -> Result<Recovered, WalError> {
+    if recovered.incomplete().is_some() || recovered.live.is_empty() {
+        return Ok(recovered);
+    }
+    let recovered = restore_file(disk, config, recovered, config.directory.join(KEPT))?;
+    restore_file(disk, config, recovered, cache_path(&config.directory))
+}
+
+fn restore_file(
+    disk: &dyn Disk,
+    config: &WalConfig,
+    mut recovered: Recovered,
+    path: PathBuf,
+) -> Result<Recovered, WalError> {
     if !disk.exists(&path).map_err(WalError::io("look-up", &path))? {
         return Ok(recovered);
     }
     let content = file::read(disk, &path, &config.boot_id).map_err(WalError::io("reading", &path))?;
+    let is_needed = content.records.iter().any(|record| recovered.damage.reason(record.group).is_some());
     let keyed = |Record { group, peer, entry }| ((group, peer, entry.term, entry.index), entry);
     let missing = missing_entries(&recovered, content.records.into_iter().map(keyed).collect());
     if !missing.is_empty() {
@@ -52,7 +80,14 @@ pub fn recover_with_cache(disk: &dyn Disk, config: &WalConfig) -> Result<Recover
              write.caching=true may be missing on this node"
         );
     }
-    remove_cache(disk, &config.directory).map_err(WalError::io("removal", &path))?;
+    let kept = config.directory.join(KEPT);
+    if !is_needed {
+        file::remove(disk, &path).map_err(WalError::io("removal", &path))?;
+    } else if path != kept {
+        disk.rename(&path, &kept)
+            .and_then(|()| disk.sync_dir(&config.directory))
+            .map_err(WalError::io("renaming", &path))?;
+    }
     recovered.has_lost_cache = content.may_be_incomplete;
     Ok(recovered)
 }

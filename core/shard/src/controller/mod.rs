@@ -51,7 +51,7 @@ use rand::rngs::SmallRng;
 use uuid::Uuid;
 
 pub use chronik_core_metadata::requests::{ControllerReply, ControllerRequest};
-pub use state::apply_batch;
+pub use state::{apply_batch, try_apply_batch};
 
 pub(crate) use crate::controller::proposals::PlanAsker;
 

@@ -34,7 +34,11 @@ impl ControllerHost {
             return;
         }
         let mut members_changed = false;
-        for change in apply_batch(&mut self.state, &entry.data) {
+        let changes = match try_apply_batch(&mut self.state, &entry.data) {
+            Ok(changes) => changes,
+            Err(why) => return context.fail(format!("the metadata log: {why}")),
+        };
+        for change in changes {
             self.builder.apply(&change, &self.state);
             self.leaders.topics_changed(&change, &mut self.builder);
             if let Change::ProducerIdsAllocated { node, first, count } = change
@@ -222,12 +226,13 @@ fn publish(context: &mut ShardContext, snapshot: Arc<Snapshot>, changes: Arc<[Ch
 
 /// Applies the commands in a batch of the metadata log. A command that conflicts with the state is skipped,
 /// identically on every node.
-pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
+///
+/// # Errors
+/// If a record cannot be decoded, for example because a newer release wrote it.
+pub fn try_apply_batch(state: &mut MetadataState, data: &[u8]) -> Result<Vec<Change>, String> {
     let mut changes = Vec::new();
-    let records = match Records::open(data, &DecompressCaps::default()) {
-        Ok(records) => records,
-        Err(error) => panic!("a committed batch of the metadata log cannot be read: {error}"),
-    };
+    let records = Records::open(data, &DecompressCaps::default())
+        .map_err(|error| format!("a committed batch cannot be read: {error}"))?;
     for record in &records {
         let value = record.ok().and_then(|record| record.value);
         let command = value.ok_or_else(|| "no value".to_owned());
@@ -239,8 +244,18 @@ pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
                 }
             },
             // Skipping a command that this version does not know would make this node's state diverge.
-            Err(error) => panic!("a record of the metadata log cannot be decoded: {error}"),
+            Err(error) => {
+                return Err(format!("a record cannot be decoded ({error}); use the release that wrote it"));
+            }
         }
     }
-    changes
+    Ok(changes)
+}
+
+/// Like [`try_apply_batch`], for a batch that this release wrote.
+///
+/// # Panics
+/// If a record cannot be decoded.
+pub fn apply_batch(state: &mut MetadataState, data: &[u8]) -> Vec<Change> {
+    try_apply_batch(state, data).unwrap_or_else(|why| panic!("the metadata log: {why}"))
 }

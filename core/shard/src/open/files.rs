@@ -1,13 +1,14 @@
 //! Opens a Raft group's partition files and reads its WAL entries at startup. Blocks, and does all I/O
 //! through [`Disk`].
 
-use chronik_wal::disk::Disk;
-use chronik_wal::entry::{EntryKind, FlushPoint, GroupState, LogEntry, LogStart};
+use chronik_wal::disk::{Disk, is_unreadable_data};
+use chronik_wal::entry::{EntryKind, FlushPoint, GroupState, LogEntry};
 use chronik_wal::partition::{
-    FileDone, FileJob, FileLimits, FileStore, FilesError, Opened, PartitionIdentity, PartitionLog, RollPolicy,
+    FileLimits, FileStore, FilesError, Opened, PartitionIdentity, PartitionLog, RollPolicy,
 };
 use chronik_wal::placing::{Placed, PlacedBehind};
 use chronik_wal::recovery::{EntryFrame, EntryReader, RecoveredGroup};
+use chronik_wal::shard_wal::WalError;
 use chronik_wal::types::RaftGroupId;
 
 use super::{OpenError, ShardParams};
@@ -55,18 +56,49 @@ impl OpenedGroup {
     }
 }
 
-/// Removes all files of a replica.
-pub(super) fn remove_files(
-    disk: &dyn Disk,
-    store: &FileStore,
-    identity: PartitionIdentity,
-    limits: FileLimits,
-) -> Result<(), FilesError> {
-    let files = PartitionLog::new(store, identity, LogStart::default(), limits);
-    let FileDone::Moved(Ok(Some(path))) = files.delete().run(disk) else { return Ok(()) };
-    match FileJob::remove_directory(path).run(disk) {
-        FileDone::Unlinked(Err(error)) => Err(error),
-        _ => Ok(()),
+/// Why a replica cannot be opened.
+pub(super) struct Fault {
+    pub(super) reason: String,
+    /// Whether its data is missing or wrong. Any other fault ends the startup, and leaves the replica as it is.
+    pub(super) is_corruption: bool,
+    /// Whether its directory names another partition.
+    pub(super) is_foreign: bool,
+}
+
+impl Fault {
+    pub(super) fn new(reason: String, is_corruption: bool) -> Self {
+        Self { reason, is_corruption, is_foreign: false }
+    }
+
+    pub(super) fn into_error(self, group: RaftGroupId) -> OpenError {
+        let remedy = match self.is_corruption {
+            true => "if files were moved or replaced, put them back",
+            false => {
+                "this is not corruption, and no record was deleted: remove the cause, and start the node again"
+            }
+        };
+        let why = format!("{}; {remedy}", self.reason);
+        if group == RaftGroupId::METADATA {
+            OpenError::Metadata(why)
+        } else {
+            OpenError::Group { group, why }
+        }
+    }
+}
+
+impl From<FilesError> for Fault {
+    fn from(error: FilesError) -> Self {
+        Self {
+            is_foreign: matches!(error, FilesError::Identity { .. }),
+            ..Self::new(error.to_string(), error.is_corruption())
+        }
+    }
+}
+
+impl From<WalError> for Fault {
+    fn from(error: WalError) -> Self {
+        let is_corruption = !matches!(&error, WalError::Io { source, .. } if !is_unreadable_data(source));
+        Self::new(error.to_string(), is_corruption)
     }
 }
 
@@ -101,17 +133,15 @@ pub(super) fn open_group(
     recovered: RecoveredGroup,
     policy: &RollPolicy,
     budget: &mut usize,
-) -> Result<OpenedGroup, OpenError> {
-    let fail = |why: String| OpenError::Group { group, why };
+) -> Result<OpenedGroup, Fault> {
     let placed = recovered.placed();
     let state = recovered
         .state
-        .ok_or_else(|| fail("the WAL has entries for this Raft group but no state".to_owned()))?;
+        .ok_or_else(|| Fault::new("the WAL has entries for this Raft group but no state".to_owned(), true))?;
     let start = state.log_start;
     let behind = PlacedBehind::new(placed.clone(), 0);
     let opened = PartitionLog::open(disk, store, identity, recovered.flushed, behind, start, limits);
-    let Opened { log: mut files, snapshot, replay_from: _ } =
-        opened.map_err(|error| fail(error.to_string()))?;
+    let Opened { log: mut files, snapshot, replay_from: _ } = opened?;
     let sole = is_sole_voter(&state);
     let mut reader = EntryReader::new(disk, &seed.wal);
     let mut entries = Vec::new();
@@ -123,8 +153,7 @@ pub(super) fn open_group(
         entries.push(entry);
         let committed = sole || location.index <= recovered.commit;
         if committed && bytes > FLUSH_BYTES && *budget < bytes {
-            append_all(disk, &mut files, &entries, &state, policy)
-                .map_err(|error| fail(error.to_string()))?;
+            append_all(disk, &mut files, &entries, &state, policy)?;
             entries.retain(|entry| entry.index > files.written().index);
             bytes = 0;
         }

@@ -11,7 +11,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::files::{OpenedGroup, is_sole_voter, open_group};
 use super::{OpenError, ShardParams};
-use crate::controller::apply_batch;
+use crate::controller::try_apply_batch;
 use crate::partition::replay_files;
 use crate::topics::metadata_identity;
 
@@ -57,16 +57,21 @@ impl MetadataLog {
             group,
             &metadata_policy(),
             &mut budget,
-        )?;
+        )
+        .map_err(|fault| fault.into_error(RaftGroupId::METADATA))?;
         let mut state = match opened.state.snapshot_data.is_empty() {
             true => MetadataState::default(),
             false => image::decode(&opened.state.snapshot_data)
                 .map_err(|error| OpenError::Metadata(format!("cannot decode its image: {error}")))?,
         };
+        let mut undecodable = None;
         replay_files(disk, &opened.files, opened.files.start().base_offset, &mut |_, batch| {
-            apply_batch(&mut state, batch);
+            undecodable = undecodable.take().or_else(|| try_apply_batch(&mut state, batch).err());
         })
         .map_err(|error| OpenError::Metadata(error.to_string()))?;
+        if let Some(why) = undecodable {
+            return Err(OpenError::Metadata(why));
+        }
         let mut applied = opened.files.written().index.max(opened.state.log_start.index);
         let sole = is_sole_voter(&opened.state);
         for entry in &opened.entries {
@@ -74,7 +79,7 @@ impl MetadataLog {
                 break;
             }
             if entry.kind == EntryKind::Batch {
-                apply_batch(&mut state, &entry.data);
+                try_apply_batch(&mut state, &entry.data).map_err(OpenError::Metadata)?;
             }
             applied = entry.index;
         }

@@ -24,7 +24,7 @@ use chronik_wal::frame::WalIdentity;
 use chronik_wal::partition::{FileCache, FileLimits, FileStore, PartitionIdentity, PartitionLog};
 use chronik_wal::recovery::{EntryFrame, Recovered};
 use chronik_wal::shard_wal::{PARTITIONS, ShardWal, WalConfig, WalError};
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId, WalWriteNumber};
 use chronik_wal::write_cache::recover_with_cache;
 
 use super::clients::ClientRequests;
@@ -33,20 +33,19 @@ use super::controller::ControllerHost;
 use super::coordinators::AllCoordinators;
 use super::creation::PartitionCreation;
 use super::memory::MemoryUse;
-use super::replication::{Budgets, Replication};
+use super::replication::{Budgets, LeaderContact, Replication};
 use super::stop::Stopping;
 use super::storage::Storage;
 use super::topics::metadata_identity;
-use super::{Shard, ShardLimits, Timer, topics};
+use super::{Shard, ShardLimits, Timer};
 use crate::metrics::ShardMetrics;
-use crate::partition::{Partition, PartitionName, producer_limits};
+use crate::partition::{Partition, PartitionName};
 
 mod files;
 mod metadata_log;
+mod partitions;
 
 pub use metadata_log::MetadataLog;
-
-use files::{OpenedGroup, few_entries, open_group, remove_files};
 
 /// An error that prevents a shard from starting.
 #[derive(Debug, thiserror::Error)]
@@ -144,6 +143,10 @@ pub(crate) struct Damaged {
     /// Whether WAL segments must be kept instead of recycled. If the segment that proves the corruption were
     /// recycled, a later startup would treat the replica as valid.
     pub(crate) in_wal: bool,
+    /// Whether the replica's directory names another partition.
+    pub(crate) is_foreign: bool,
+    /// The heartbeats that the replica has received, which show whether it can be rebuilt.
+    pub(crate) leader: LeaderContact,
 }
 
 impl Shard {
@@ -175,6 +178,12 @@ impl Shard {
         shard.context.set_timer(0, Timer::Periodic);
         shard.context.set_timer(0, Timer::Balance);
         Ok(shard)
+    }
+
+    /// Returns the newest WAL write that is durable.
+    #[must_use]
+    pub fn durable_wal_write(&self) -> WalWriteNumber {
+        self.context.wal.durable_turn()
     }
 
     fn empty(seed: &ShardParams, wal: ShardWal, snapshot: Arc<Snapshot>) -> Self {
@@ -262,150 +271,6 @@ impl Shard {
         self.add_recovered(partition, opened.state, opened.entries)?;
         self.on_controller(|controller, context| controller.name_metadata_members(context));
         Ok(())
-    }
-
-    fn load_partitions(
-        &mut self,
-        disk: &dyn Disk,
-        seed: &ShardParams,
-        recovered: &mut Recovered,
-    ) -> Result<(), OpenError> {
-        let snapshot = self.context.snapshot.clone();
-        let mut budget = usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX);
-        let mut spare_bytes = seed.limits.recovery_bytes_max;
-        for topic in snapshot.topics.values() {
-            for (number, partition) in topic.partitions.iter().enumerate() {
-                let Some(own) = self.context.own_replica(partition) else { continue };
-                let group = partition.group;
-                let identity = topics::identity(topic, number as i32, group);
-                let found = recovered.groups.get(&group).and_then(|found| found.state.as_ref());
-                if found.is_some_and(|state| state.peer != own) {
-                    // The data on disk belongs to an earlier replica. This node's current replica is new and
-                    // starts empty (rule 8).
-                    recovered.groups.remove(&group);
-                    self.context.wal.put_removed(group);
-                    remove_files(disk, &self.context.store, identity, topics::file_limits(topic))
-                        .map_err(|error| OpenError::Group { group, why: error.to_string() })?;
-                    self.add_partition(topic, number);
-                    continue;
-                }
-                if let Some(reason) = recovered.damage.reason(group) {
-                    let reason = reason.to_owned();
-                    let found = recovered.groups.remove(&group).unwrap_or_default();
-                    let damaged = Damaged {
-                        identity,
-                        reason,
-                        peer: own,
-                        state: found.state,
-                        flushed: found.flushed,
-                        entries: Vec::new(),
-                        in_wal: true,
-                    };
-                    self.mark_damaged(&topic.name, number, group, damaged);
-                    continue;
-                }
-                let Some(found) = recovered.groups.remove(&group) else {
-                    self.add_partition(topic, number);
-                    continue;
-                };
-                let damaged = |reason| {
-                    let entries = few_entries(disk, seed, group, &found);
-                    Damaged {
-                        identity: identity.clone(),
-                        reason,
-                        peer: own,
-                        state: found.state.clone(),
-                        flushed: found.flushed,
-                        // Entries that are not in memory cannot be written again, so their WAL segments must
-                        // be kept.
-                        in_wal: entries.len() < found.entries.len(),
-                        entries,
-                    }
-                };
-                let policy = topics::roll_policy(&snapshot, &topic.config, &topic.name);
-                let limits = topics::file_limits(topic);
-                let opened = open_group(
-                    disk,
-                    seed,
-                    &self.context.store.clone(),
-                    identity.clone(),
-                    limits,
-                    group,
-                    found.clone(),
-                    &policy,
-                    &mut budget,
-                );
-                let fit = |opened: OpenedGroup| {
-                    opened.fit(disk, &policy, &mut spare_bytes).map_err(|error| error.to_string())
-                };
-                let opened = match opened.map_err(|error| error.to_string()).and_then(fit) {
-                    Ok(opened) => opened,
-                    Err(reason) => {
-                        self.mark_damaged(&topic.name, number, group, damaged(reason));
-                        continue;
-                    }
-                };
-                let name = topics::partition_name(topic, number as i32);
-                let written = opened.files.written().next_offset;
-                let log_end = opened.entries.last().map_or(written, LogEntry::next_offset);
-                let mut made = Partition::recovered(
-                    name,
-                    group,
-                    topic.config.clone(),
-                    opened.files,
-                    &opened.state,
-                    &self.context.config,
-                );
-                made.members = partition.replicas.to_vec();
-                let data = match made
-                    .restore_tiered(&opened.state.snapshot_data, opened.state.log_start.base_offset)
-                {
-                    Ok(producers) => producers,
-                    Err(error) => {
-                        let reason = format!("the list of its objects in tiered storage: {error}");
-                        self.mark_damaged(&topic.name, number, group, damaged(reason));
-                        continue;
-                    }
-                };
-                made.replay_tiered();
-                let (data, limits) = (&data, producer_limits(&self.context.config));
-                let mut recovered =
-                    made.recover_producers(disk, opened.snapshot, data, log_end, limits, seed.wall_ms);
-                if recovered.is_ok() && files::is_sole_voter(&opened.state) {
-                    // A producer snapshot beyond the log end covers entries that a repair discarded. No other
-                    // replica can restore them, so remove such snapshots.
-                    recovered = made.files.remove_snapshots_above(disk, log_end);
-                }
-                if let Err(error) = recovered {
-                    self.mark_damaged(&topic.name, number, group, damaged(error.to_string()));
-                    continue;
-                }
-                self.context.wal.restore_placed(group, opened.placed);
-                self.add_recovered(made, opened.state, opened.entries)?;
-                self.add_coordinator(&topic.name, group, number as i32);
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes a partition offline because its log has lost acknowledged data (core/docs/safety.md, rules 3 and
-    /// 8).
-    fn mark_damaged(&mut self, topic: &str, number: usize, group: RaftGroupId, damaged: Damaged) {
-        tracing::error!(
-            group = group.0,
-            reason = damaged.reason,
-            "{topic}-{number} is corrupt and stays offline (KAFKA_STORAGE_ERROR): stop this node and run \
-             `chronik-server log repair`"
-        );
-        if damaged.in_wal {
-            tracing::error!(
-                shard = self.context.id.0,
-                "the WAL of this shard is not recycled until the corrupt partition {topic}-{number} is \
-                 repaired or replaced; produce requests to all partitions of the shard wait once the WAL is \
-                 full"
-            );
-        }
-        self.context.damaged.insert(group, damaged);
     }
 
     fn add_recovered(

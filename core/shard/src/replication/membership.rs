@@ -25,12 +25,14 @@ use chronik_raft::driver::MemberChange;
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
 use chronik_raft::membership::{Members, Step, next_step};
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex};
 
 use super::Replication;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
+use crate::open::Damaged;
 
 /// Interval between reassignment rounds while any reassignment makes progress.
 const DRIVE_EVERY_MS: u64 = 50;
@@ -62,6 +64,32 @@ pub(crate) struct Round {
     filling: usize,
     /// Whether any Raft group's members changed in this round.
     made_progress: bool,
+}
+
+/// The heartbeats of one term that a corrupt replica has received. The replica never responds to them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LeaderContact {
+    term: u64,
+    first_ms: u64,
+    last_ms: u64,
+}
+
+impl LeaderContact {
+    pub(super) fn heartbeat(&mut self, term: u64, now_ms: u64) {
+        if term > self.term {
+            (self.term, self.first_ms) = (term, now_ms);
+        }
+        if term == self.term {
+            self.last_ms = now_ms;
+        }
+    }
+
+    /// Returns whether the leader has a quorum without this replica. It would otherwise have stepped down within
+    /// two election timeouts.
+    fn has_quorum(&self, context: &ShardContext) -> bool {
+        let timeout_ms = context.limits.timing.election_timeout_ms;
+        self.last_ms >= self.first_ms + 3 * timeout_ms && context.now.mono_ms <= self.last_ms + timeout_ms
+    }
 }
 
 /// The state of the reassignments that this shard drives.
@@ -146,18 +174,21 @@ impl Replication {
     }
 
     /// Returns controller requests that give the corrupt replicas on this shard new peer ids. This applies
-    /// only to partitions that have other replicas. A replica that lost part of its log must neither vote nor
+    /// only to partitions that have a healthy leader, because a new id cannot be undone (rule 37).
+    /// A replica that lost part of its log must neither vote nor
     /// acknowledge under its old id (core/docs/safety.md, rule 8).
     pub(crate) fn renew_damaged(&mut self, context: &ShardContext) -> Vec<ControllerAsk> {
         let now_ms = context.now.mono_ms;
-        if context.damaged.is_empty() || now_ms < self.membership.renewal_at_ms {
+        let has_leader =
+            |damaged: &Damaged| damaged.leader.has_quorum(context) || is_planted(Bug::UnopenedReplicaDeleted);
+        if !context.damaged.values().any(has_leader) || now_ms < self.membership.renewal_at_ms {
             return Vec::new();
         }
         self.membership.renewal_at_ms = now_ms + RENEWAL_EVERY_MS;
         let mut asks = Vec::new();
         for topic in context.snapshot.topics.values() {
             for (number, view) in (0i32..).zip(&topic.partitions) {
-                if !context.damaged.contains_key(&view.group) || view.target().len() < 2 {
+                if !context.damaged.get(&view.group).is_some_and(has_leader) || view.target().len() < 2 {
                     continue;
                 }
                 if let Some(peer) = context.own_replica(view) {

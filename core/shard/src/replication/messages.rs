@@ -63,6 +63,11 @@ impl Replication {
         }
         context.follower_heard(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
+        if commit.is_some()
+            && let Some(damaged) = context.damaged.get_mut(&group)
+        {
+            damaged.leader.heartbeat(message.term, context.now.mono_ms);
+        }
         let taken = match group {
             RaftGroupId::METADATA => context.driver.step(peer, group, message),
             _ => {

@@ -24,6 +24,7 @@ use self::balance::Balance;
 use self::catch_up::CatchUp;
 use self::in_sync::Watch;
 use self::leader_transfer::LeaderTransfers;
+pub(crate) use self::membership::LeaderContact;
 use self::membership::Membership;
 use self::messages::EarlyMessages;
 use self::throttle::Throttle;

@@ -7,15 +7,38 @@
 
 use chronik_raft::driver::{Compacted, Installed};
 use chronik_wal::entry::LogStart;
-use chronik_wal::partition::{FileDone, FileJob, FileLimits, FilesError, PartitionIdentity, PartitionLog};
-use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, WalWriteNumber};
+use chronik_wal::partition::{FileDone, FileJob, FileLimits, FilesError, PartitionLog};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, WalWriteNumber};
 use uuid::Uuid;
 
 use super::Storage;
 use super::deletion_plan::Deletion;
 use crate::context::ShardContext;
+use crate::open::Damaged;
 use crate::partition::Partition;
 use crate::{Job, JobOwner};
+
+/// Why a replica is removed from this node, which decides what happens to its files (core/docs/safety.md, rule 37).
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Removal {
+    /// A user has deleted the topic.
+    TopicDeleted,
+    /// A reassignment is complete, so its target replicas have all records.
+    Reassigned,
+    /// This empty replica takes its place. The files are set aside until that replica is in sync.
+    Replaced(PeerId),
+}
+
+impl Removal {
+    fn job(self, files: PartitionLog, was_foreign: bool) -> Job {
+        Job::File(match self {
+            Self::Replaced(_) if is_planted(Bug::UnopenedReplicaDeleted) => files.delete(),
+            Self::Replaced(successor) => files.set_aside(successor, was_foreign),
+            Self::TopicDeleted | Self::Reassigned => files.delete(),
+        })
+    }
+}
 
 impl Storage {
     /// Handles a partition's log start offset moving to `offset`. The first index of the Raft log advances
@@ -161,32 +184,35 @@ impl Storage {
         self.removed.contains_key(&group)
     }
 
-    /// Deletes the files of a removed replica.
+    /// Deletes or sets aside the files of a removed replica.
     pub(crate) fn delete_replica(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
         partition: Partition,
+        removal: Removal,
     ) {
         self.write_behind.forget(group);
         self.write_behind.note(&mut context.memory);
         self.deletions.forget(group);
         self.forget_compaction(context, group);
-        self.removed.insert(group, (partition.name.topic_id, partition.name.index));
+        self.removed.insert(group, (partition.name.topic_id, partition.name.index, removal));
         self.in_use.insert(group, partition.files);
         self.delete_unused_files(context, group);
     }
 
-    /// Deletes the files of a corrupt replica that was not served.
+    /// Deletes or sets aside the files of a corrupt replica that was not served.
     pub(crate) fn delete_damaged_replica(
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        identity: PartitionIdentity,
+        damaged: Damaged,
+        removal: Removal,
     ) {
-        self.removed.insert(group, (Uuid::from_bytes(identity.topic_id), identity.partition));
+        let identity = damaged.identity;
+        self.removed.insert(group, (Uuid::from_bytes(identity.topic_id), identity.partition, removal));
         let files = PartitionLog::new(&context.store, identity, LogStart::default(), FileLimits::default());
-        context.start_job(JobOwner::RemovedFiles(group), Job::File(files.delete()));
+        context.start_job(JobOwner::RemovedFiles(group), removal.job(files, damaged.is_foreign));
     }
 
     /// Moves the files of a removed replica aside once no job works on them.
@@ -197,7 +223,8 @@ impl Storage {
             && !self.grounds.is_in_use(group)
             && let Some(files) = self.in_use.remove(&group)
         {
-            context.start_job(JobOwner::RemovedFiles(group), Job::File(files.delete()));
+            let (.., removal) = self.removed[&group];
+            context.start_job(JobOwner::RemovedFiles(group), removal.job(files, false));
         }
     }
 
@@ -209,13 +236,22 @@ impl Storage {
         group: RaftGroupId,
         done: FileDone,
     ) -> Option<(Uuid, i32)> {
-        if let FileDone::Moved(Ok(Some(path))) = done {
-            let job = self.with_pool(context, FileJob::remove_directory(path));
-            context.start_job(JobOwner::RemovedFiles(group), Job::File(job));
-            return None;
+        let (topic, index, removal) = *self.removed.get(&group)?;
+        match (done, removal) {
+            (FileDone::Moved(Ok(Some(path))), Removal::Replaced(_))
+                if !is_planted(Bug::UnopenedReplicaDeleted) =>
+            {
+                self.keep_set_aside(topic, index, path)
+            }
+            (FileDone::Moved(Ok(Some(path))), _) => {
+                let job = self.with_pool(context, FileJob::remove_directory(path));
+                context.start_job(JobOwner::RemovedFiles(group), Job::File(job));
+                return None;
+            }
+            (done, _) => files_deleted(context, done),
         }
-        files_deleted(context, done);
-        self.removed.remove(&group)
+        self.removed.remove(&group);
+        Some((topic, index))
     }
 }
 

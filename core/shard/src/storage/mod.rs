@@ -15,6 +15,7 @@ mod file_deletion;
 mod ground;
 mod producers;
 mod retention;
+mod set_aside;
 mod wal_recycling;
 mod write_behind;
 
@@ -24,7 +25,7 @@ use chronik_wal::partition::PartitionLog;
 use chronik_wal::types::RaftGroupId;
 use uuid::Uuid;
 
-pub(super) use self::file_deletion::files_deleted;
+pub(super) use self::file_deletion::{Removal, files_deleted};
 pub(super) use self::producers::complete_snapshot;
 
 use self::compaction::Compactor;
@@ -44,7 +45,8 @@ pub(super) struct Storage {
     /// Files of removed replicas that a job is still using.
     in_use: BTreeMap<RaftGroupId, PartitionLog>,
     /// Removed replicas whose files still exist, with their topic id and partition index.
-    removed: BTreeMap<RaftGroupId, (Uuid, i32)>,
+    removed: BTreeMap<RaftGroupId, (Uuid, i32, Removal)>,
+    set_aside: set_aside::Directories,
     /// When retention was last checked.
     retention_at_ms: u64,
 }

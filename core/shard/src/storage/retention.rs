@@ -39,6 +39,7 @@ impl Storage {
             }
         }
         count_producers(context);
+        self.release_set_aside(context);
         self.release_idle_regions(context);
         trim_pool(context);
         self.look_for_compaction(context);

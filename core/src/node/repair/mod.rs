@@ -1,6 +1,6 @@
 //! `chronik-server log repair`: reports corruption in the data of a stopped node. With `--accept-loss`, it
-//! also repairs the corrupt partitions, provided that they have no other replica (core/docs/safety.md, rule
-//! 8).
+//! also repairs the corrupt partitions. A partition with other replicas is repaired only if it has lost nothing
+//! but its oldest segments, because its votes and acknowledgements must stay true (core/docs/safety.md, rule 8).
 //!
 //! A corrupt partition keeps the longest valid prefix of its log. The prefix consists of its files up to the
 //! first part that fails verification, followed by consecutive WAL entries. If the WAL itself is corrupt, the
@@ -20,6 +20,7 @@
 //! forgotten: the next start adds the suffix `-stray` to their directories, but deletes none. Restoring a
 //! backup is preferable.
 
+mod objects;
 mod prefix;
 pub mod recover;
 mod report;
@@ -29,23 +30,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chronik_wal::disk::{Disk, OsDisk};
-use chronik_wal::entry::EntryKind;
+use chronik_wal::entry::{EntryKind, GroupState};
 use chronik_wal::identity::{Identity, IdentityError, identity_path, refuse_kafka_directory, shard_of};
 use chronik_wal::lock::{DirectoryLock, LockError};
 use chronik_wal::partition::{FileCache, FileStore, FilesError, PartitionIdentity, PartitionLog, Salvaged};
-use chronik_wal::recovery::{EntryReader, Recovered, RecoveredGroup, recover};
+use chronik_wal::recovery::{EntryReader, Recovered, recover};
 use chronik_wal::reshard::{RepairedGroup, ReshardError, finish_switch, mend};
 use chronik_wal::shard_wal::{WalConfig, WalError};
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId};
 use chronik_wal::write_cache::{cache_path, recover_with_cache};
 
 use self::prefix::Prefix;
 pub use self::report::{Damage, Report};
 use crate::config::cli::RepairArgs;
 use crate::metadata::image;
-use crate::metadata::snapshot::SnapshotBuilder;
+use crate::metadata::snapshot::{Snapshot, SnapshotBuilder, TopicView};
 use crate::metadata::state::MetadataState;
-use crate::shard::controller::apply_batch;
+use crate::node::completeness;
+use crate::shard::controller::try_apply_batch;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
 
 /// Maximum number of open partition files. A repair examines one partition at a time.
@@ -80,8 +82,10 @@ pub enum RepairError {
     MetadataLost(String),
     /// The corrupt partition has replicas on other nodes.
     #[error(
-        "{0} has replicas on other nodes and is restored from them, so no records need to be dropped; start \
-         the node"
+        "{0} has replicas on other nodes, and has lost more than its oldest segments, so nothing was changed. If a \
+         majority of its replicas is intact, start the node, which rebuilds it; if the node does not start, replace it \
+         (see \"Backup and restore\" in the manual). Otherwise put the files back, or run `cluster recover --unsafe` on \
+         the node with the best copy"
     )]
     HasReplicas(String),
 }
@@ -167,13 +171,15 @@ fn restore_write_caches(
 struct Repair<'a> {
     disk: &'a dyn Disk,
     store: FileStore,
-    shards: Vec<(Recovered, WalConfig)>,
+    /// The WAL of each shard, and its location.
+    wals: Vec<Recovered>,
+    configs: Vec<WalConfig>,
     report: Report,
     repaired: BTreeMap<RaftGroupId, RepairedGroup>,
     /// Partition files that must be synced before a checkpoint refers to them.
     files: Vec<(PartitionIdentity, Salvaged)>,
-    /// A corrupt partition that has other replicas.
-    shared: Option<String>,
+    /// The corrupt partitions that only their other replicas can restore, and whether the corruption is in the WAL.
+    replicated: Vec<(String, bool)>,
 }
 
 impl<'a> Repair<'a> {
@@ -184,20 +190,23 @@ impl<'a> Repair<'a> {
         identity: &Identity,
         template: &WalConfig,
     ) -> Result<Self, RepairError> {
-        let mut shards = Vec::new();
-        for number in 0..identity.shards {
-            let config = template.of_shard(data_dir, identity, ShardId(number));
-            shards.push((recover(disk, &config)?, config));
-        }
-        let cache = Arc::new(FileCache::new(OPEN_FILES_MAX));
+        completeness::check_shard_count(disk, data_dir, identity)?;
+        let configs: Vec<_> = (0..identity.shards)
+            .map(|number| template.of_shard(data_dir, identity, ShardId(number)))
+            .collect();
+        let mut wals = configs.iter().map(|config| recover(disk, config)).collect::<Result<Vec<_>, _>>()?;
+        let store =
+            FileStore { data_dir: data_dir.join("data"), cache: Arc::new(FileCache::new(OPEN_FILES_MAX)) };
+        completeness::check_wals(disk, &store, identity, &mut wals)?;
         Ok(Self {
             disk,
-            store: FileStore { data_dir: data_dir.join("data"), cache },
-            shards,
+            store,
+            wals,
+            configs,
             report: Report::default(),
             repaired: BTreeMap::new(),
             files: Vec::new(),
-            shared: None,
+            replicated: Vec::new(),
         })
     }
 
@@ -206,15 +215,18 @@ impl<'a> Repair<'a> {
         let Some((prefix, state)) = self.metadata_prefix(identity)? else {
             return Ok(MetadataState::default());
         };
-        self.note(ShardId(0), metadata_identity(), prefix, false);
+        self.note(ShardId(0), metadata_identity(), prefix, state.brokers().len() > 1);
         Ok(state)
     }
 
     /// Returns the valid prefix of the metadata log and the resulting state, or `None` if the node was never
     /// started.
-    fn metadata_prefix(&self, identity: &Identity) -> Result<Option<(Prefix, MetadataState)>, RepairError> {
+    fn metadata_prefix(
+        &mut self,
+        identity: &Identity,
+    ) -> Result<Option<(Prefix, MetadataState)>, RepairError> {
         let group = RaftGroupId::METADATA;
-        let (recovered, config) = &self.shards[0];
+        let (recovered, config) = (&self.wals[0], &self.configs[0]);
         let reason = recovered.damage.reason(group).map(str::to_owned);
         let found = match (recovered.groups.get(&group), &reason) {
             (Some(found), _) if found.state.is_some() => found.clone(),
@@ -228,7 +240,7 @@ impl<'a> Repair<'a> {
         };
         let config = config.clone();
         let name = metadata_identity();
-        let prefix = self.prefix(&config, &name, &found, reason, PeerId(0))?;
+        let mut prefix = self.prefix(&config, &name, &found, reason, PeerId(0))?;
         let lost = |why: String| RepairError::MetadataLost(why);
         if prefix.state.log_start.index != found.state.map_or(RaftIndex(0), |state| state.log_start.index) {
             return Err(lost("its beginning is missing".to_owned()));
@@ -237,58 +249,113 @@ impl<'a> Repair<'a> {
             true => MetadataState::default(),
             false => image::decode(&prefix.state.snapshot_data).map_err(|error| lost(error.to_string()))?,
         };
+        let mut undecodable = None;
+        let mut apply = |batch: &[u8]| {
+            undecodable = undecodable.take().or_else(|| try_apply_batch(&mut state, batch).err())
+        };
         if let Some(files) = &prefix.files {
-            PartitionLog::visit_salvaged(self.disk, &self.store, &name, files, &mut |_, batch| {
-                apply_batch(&mut state, batch);
-            })?;
+            PartitionLog::visit_salvaged(self.disk, &self.store, &name, files, &mut |_, batch| apply(batch))?;
         }
         let mut reader = EntryReader::new(self.disk, &config);
         for location in prefix.entries.iter().filter(|location| location.kind == EntryKind::Batch) {
-            apply_batch(&mut state, &reader.read(group, location)?.data);
+            apply(&reader.read(group, location)?.data);
+        }
+        if let Some(why) = undecodable {
+            return Err(WalError::io("reading the metadata log", &config.directory)(std::io::Error::other(
+                why,
+            ))
+            .into());
         }
         if state.cluster_id().map(|id| &**id) != identity.cluster_id.as_deref()
             && identity.cluster_id.is_some()
         {
             return Err(lost("the cluster id is missing".to_owned()));
         }
+        for newer in completeness::newer_groups(&state, &self.wals) {
+            prefix.damage.get_or_insert_with(|| {
+                format!("the replica of Raft group {newer} is newer than the metadata log")
+            });
+            prefix.raft_state = None;
+            // Without a peer id, the group counts as a deleted topic's at the next start.
+            self.repaired.insert(
+                newer,
+                RepairedGroup { state: GroupState::default(), flushed: None, entries: Vec::new() },
+            );
+        }
         Ok(Some((prefix, state)))
     }
 
-    fn partitions(&mut self, identity: &Identity, state: &MetadataState) -> Result<(), RepairError> {
+    /// Returns the metadata as a snapshot, after marking the WALs that are older than their partitions' files.
+    fn checked_snapshot(
+        &mut self,
+        identity: &Identity,
+        state: &MetadataState,
+    ) -> Result<Snapshot, RepairError> {
         let mut builder = SnapshotBuilder::new(identity.node, identity.shards, BTreeMap::new());
         builder.reset(state);
-        let snapshot = builder.current().clone();
-        for topic in snapshot.topics.values() {
-            for (number, partition) in topic.partitions.iter().enumerate() {
-                let own = partition.replicas.iter().find(|replica| replica.node == identity.node);
-                let Some(own) = own else { continue };
-                let group = partition.group;
-                let shard = shard_of(group, identity.shards);
-                let (recovered, config) = &self.shards[usize::from(shard.0)];
-                let reason = recovered.damage.reason(group).map(str::to_owned);
-                let found = match recovered.groups.get(&group) {
-                    Some(found) => found.clone(),
-                    // The partition exists in the metadata but was never written to.
-                    None if reason.is_none() => continue,
-                    None => RecoveredGroup::default(),
-                };
-                let config = config.clone();
-                let name = partition_identity(topic, i32::try_from(number).unwrap_or(i32::MAX), group);
-                let prefix = self.prefix(&config, &name, &found, reason, own.peer)?;
-                self.note(shard, name, prefix, partition.replicas.len() > 1);
+        completeness::check_partitions(self.disk, &self.store, identity, builder.current(), &mut self.wals)?;
+        Ok(builder.current().clone())
+    }
+
+    fn partitions(&mut self, identity: &Identity, state: &MetadataState) -> Result<(), RepairError> {
+        for topic in self.checked_snapshot(identity, state)?.topics.values() {
+            for (partition, index) in topic.partitions.iter().zip(0..) {
+                let Some(own) = partition.replica_on(identity.node) else { continue };
+                let (name, shard) = (
+                    partition_identity(topic, index, partition.group),
+                    shard_of(partition.group, identity.shards),
+                );
+                if let Some(prefix) = self.partition_prefix(shard, topic, &name, own.peer)? {
+                    self.note(shard, name, prefix, partition.replicas.len() > 1);
+                }
+            }
+        }
+        // Such a WAL prevents the start even if its shard has no partition.
+        for (wal, shard) in self.wals.iter().zip((0..).map(ShardId)) {
+            if let Some(reason) =
+                wal.incomplete().filter(|_| self.report.damaged.iter().all(|damage| damage.shard != shard))
+            {
+                let (partition, zero) = ("(none)".to_owned(), KafkaOffset(0));
+                self.report.damaged.push(Damage {
+                    shard,
+                    partition,
+                    survives: (zero, zero),
+                    wal_entries: 0,
+                    known_end: zero,
+                    known_start: zero,
+                    reason: reason.to_owned(),
+                });
             }
         }
         Ok(())
     }
 
+    /// Returns the valid prefix of a partition's log, or `None` if the partition was never written to.
+    fn partition_prefix(
+        &self,
+        shard: ShardId,
+        topic: &TopicView,
+        name: &PartitionIdentity,
+        peer: PeerId,
+    ) -> Result<Option<Prefix>, RepairError> {
+        let (wal, config) = (&self.wals[usize::from(shard.0)], &self.configs[usize::from(shard.0)]);
+        let (found, reason) = (wal.groups.get(&name.group), wal.damage.reason(name.group));
+        if found.is_none() && reason.is_none() {
+            return Ok(None);
+        }
+        let found = found.cloned().unwrap_or_default();
+        let mut prefix = self.prefix(config, name, &found, reason.map(str::to_owned), peer)?;
+        if prefix.state.log_start.index > found.state.unwrap_or_default().log_start.index {
+            self.reconnect_objects(config, name, topic.config.tiering.is_enabled, &mut prefix)?;
+        }
+        Ok(Some(prefix))
+    }
+
     /// If the Raft group is corrupt, adds it to the report and plans its repair.
-    fn note(&mut self, shard: ShardId, name: PartitionIdentity, prefix: Prefix, has_replicas: bool) {
+    fn note(&mut self, shard: ShardId, name: PartitionIdentity, mut prefix: Prefix, has_replicas: bool) {
         let Some(reason) = prefix.damage else { return };
         let partition = name.directory_name();
-        if has_replicas {
-            self.shared.get_or_insert_with(|| partition.clone());
-        }
-        let start = prefix.state.log_start.offset;
+        let start = prefix.tiered_start.unwrap_or(prefix.state.log_start.offset);
         self.report.damaged.push(Damage {
             shard,
             partition,
@@ -298,6 +365,14 @@ impl<'a> Repair<'a> {
             known_start: prefix.known_start,
             reason,
         });
+        if has_replicas {
+            let Some(raft_state) = prefix.raft_state else {
+                let in_wal = name.group == RaftGroupId::METADATA
+                    || self.wals[usize::from(shard.0)].damage.reason(name.group).is_some();
+                return self.replicated.push((name.directory_name(), in_wal));
+            };
+            (prefix.state.hard, prefix.state.configuration_index) = raft_state;
+        }
         let flushed = prefix.files.as_ref().and_then(|files| files.end);
         let repaired = RepairedGroup { state: prefix.state, flushed, entries: prefix.entries };
         self.repaired.insert(name.group, repaired);
@@ -310,8 +385,16 @@ impl<'a> Repair<'a> {
         identity: Identity,
         template: &WalConfig,
     ) -> Result<(), RepairError> {
-        if let Some(partition) = self.shared.take() {
-            return Err(RepairError::HasReplicas(partition));
+        // A new WAL would hide the corruption of an old one, and the replica would vote again.
+        if let Some((partition, _)) =
+            self.replicated.iter().find(|(_, in_wal)| *in_wal || self.repaired.is_empty())
+        {
+            return Err(RepairError::HasReplicas(partition.clone()));
+        }
+        for damage in &mut self.report.damaged {
+            if self.replicated.iter().any(|(partition, _)| *partition == damage.partition) {
+                damage.reason.insert_str(0, "NOT REPAIRED, but left to its other replicas: ");
+            }
         }
         // ORDER: the files must be durable up to the checkpoint that the new WALs will record.
         for (name, salvaged) in &self.files {

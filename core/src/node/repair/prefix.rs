@@ -30,6 +30,11 @@ pub(super) struct Prefix {
     pub(super) known_end: KafkaOffset,
     pub(super) known_term: Term,
     pub(super) damage: Option<String>,
+    /// The unchanged hard state and configuration index, if the log still ends where it did. The replica may then keep
+    /// its place among other replicas.
+    pub(super) raft_state: Option<(HardState, RaftIndex)>,
+    /// The log start offset, if the object store has the records of the lost segments.
+    pub(super) tiered_start: Option<KafkaOffset>,
 }
 
 impl Repair<'_> {
@@ -67,6 +72,8 @@ impl Repair<'_> {
             files: None,
             entries: Vec::new(),
             damage,
+            raft_state: None,
+            tiered_start: None,
         };
         let mut term = prefix.state.log_start.term;
         if let Some(files) = files {
@@ -102,6 +109,11 @@ impl Repair<'_> {
                 );
                 prefix.damage = Some(format!("entry {}: {why}", location.index));
             }
+        }
+        let last = found.entries.last().map(|entry| entry.index).or(found.flushed.map(|point| point.index));
+        if !in_wal && found.state.is_some() && Some(prefix.last) == last {
+            let hard = HardState { commit: prefix.state.hard.commit.max(found.commit), ..prefix.state.hard };
+            prefix.raft_state = Some((hard, prefix.state.configuration_index));
         }
         prefix.finish(in_wal);
         Ok(prefix)

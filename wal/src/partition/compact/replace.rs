@@ -10,6 +10,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::disk::destroy::{self, Reason};
 use crate::disk::{self, Disk};
 use crate::partition::cache::FileCache;
 use crate::partition::error::FilesError;
@@ -63,7 +64,7 @@ impl Discard {
     pub(in crate::partition) fn run(self, disk: &dyn Disk) {
         self.cache.forget(&self.files);
         for part in Part::ALL {
-            let _ = disk.remove_file(&self.files.path(part));
+            let _ = destroy::remove_file(disk, &self.files.path(part), Reason::NeverCommitted);
         }
     }
 }
@@ -140,6 +141,17 @@ pub(in crate::partition) fn finish_replacements(disk: &dyn Disk, dir: &Path) -> 
                 "the seal is missing or does not verify",
             ));
         };
+        // The old segments are the only copy unless the compacted one exists, under either of its names.
+        let log = file_name(*base, Part::Log.extension());
+        let len =
+            disk.file_len(&dir.join(log.clone() + COMPACTED)).or_else(|_| disk.file_len(&dir.join(log)));
+        if len.ok() != Some(seal.log_bytes) {
+            return Err(FilesError::damaged(
+                &path,
+                0,
+                "the compacted segment that this file describes is missing or truncated",
+            ));
+        }
         let within = |other: &KafkaOffset| *base < *other && *other < seal.next_offset;
         let old: Vec<KafkaOffset> = names.iter().map(|(other, _)| *other).filter(within).collect();
         take_names(disk, dir, *base, &old)?;
@@ -174,10 +186,9 @@ fn segment_paths(dir: &Path, base: KafkaOffset) -> [PathBuf; 3] {
 }
 
 fn rename_if_there(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError> {
-    match disk.rename(from, to) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(fatal(from, "renaming", error)),
-        _ => Ok(()),
-    }
+    destroy::rename(disk, from, to, Reason::Compacted)
+        .map(drop)
+        .map_err(|error| fatal(from, "renaming", error))
 }
 
 fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), FilesError> {

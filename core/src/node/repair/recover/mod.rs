@@ -21,7 +21,7 @@ use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
 use chronik_wal::partition::{PartitionIdentity, PartitionLog};
-use chronik_wal::recovery::RecoveredGroup;
+
 use chronik_wal::reshard::{RepairedGroup, finish_switch, mend};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
@@ -31,7 +31,7 @@ use super::prefix::{Prefix, TERM_INCREASE};
 use super::{Repair, RepairError, load_identity, shard_of};
 use crate::metadata::command::{Command, MetadataReplica, Replica};
 use crate::metadata::image;
-use crate::metadata::snapshot::SnapshotBuilder;
+
 use crate::metadata::state::MetadataState;
 use crate::node::outdated;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
@@ -81,7 +81,7 @@ pub(crate) fn survey_with<'a>(
 ) -> Result<Recovery<'a>, RepairError> {
     let identity = finish_switch(disk, data_dir, identity)?;
     super::restore_write_caches(disk, data_dir, &identity, &template)?;
-    let repair = Repair::read(disk, data_dir, &identity, &template)?;
+    let mut repair = Repair::read(disk, data_dir, &identity, &template)?;
     let Some((prefix, state)) = repair.metadata_prefix(&identity)? else {
         return Err(RepairError::NoData(data_dir.to_owned()));
     };
@@ -123,9 +123,7 @@ impl Recovery<'_> {
     /// Makes each replica on this node the only replica of its partition. Returns the updated metadata.
     fn partitions(&mut self, mut state: MetadataState) -> Result<MetadataState, RepairError> {
         let node = self.identity.node;
-        let mut builder = SnapshotBuilder::new(node, self.identity.shards, Default::default());
-        builder.reset(&state);
-        let snapshot = builder.current().clone();
+        let snapshot = self.repair.checked_snapshot(&self.identity, &state)?;
         for topic in snapshot.topics.values() {
             for (partition, index) in topic.partitions.iter().zip(0..) {
                 let group = partition.group;
@@ -135,7 +133,12 @@ impl Recovery<'_> {
                     continue;
                 };
                 let fresh = Replica { node, peer: state.next_ids().1 };
-                let prefix = self.prefix(&name, group, own.peer)?;
+                let prefix = self.repair.partition_prefix(
+                    shard_of(group, self.identity.shards),
+                    topic,
+                    &name,
+                    own.peer,
+                )?;
                 let last = prefix.as_ref().map_or(RaftIndex(0), |prefix| prefix.last);
                 assign_sole_replica(&mut state, topic.id, index, (fresh, last));
                 self.survey.kept += 1;
@@ -145,25 +148,6 @@ impl Recovery<'_> {
             }
         }
         Ok(state)
-    }
-
-    /// Returns the valid prefix of a Raft group's log, or `None` if the group was never written to.
-    fn prefix(
-        &mut self,
-        name: &PartitionIdentity,
-        group: RaftGroupId,
-        peer: PeerId,
-    ) -> Result<Option<Prefix>, RepairError> {
-        let shard = shard_of(group, self.identity.shards);
-        let (recovered, config) = &self.repair.shards[usize::from(shard.0)];
-        let reason = recovered.damage.reason(group).map(str::to_owned);
-        let found = match recovered.groups.get(&group) {
-            Some(found) => found.clone(),
-            None if reason.is_none() => return Ok(None),
-            None => RecoveredGroup::default(),
-        };
-        let config = config.clone();
-        self.repair.prefix(&config, name, &found, reason, peer).map(Some)
     }
 
     fn go_on(&mut self, name: PartitionIdentity, mut prefix: Prefix, peer: PeerId) {

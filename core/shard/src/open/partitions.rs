@@ -1,0 +1,186 @@
+//! Opens a shard's replicas at startup. Blocking.
+//!
+//! Invariant: no error deletes a file (core/docs/safety.md, rule 37). A corrupt replica stays offline with its files
+//! and its WAL entries, and any other error ends the startup.
+
+use chronik_core_metadata::snapshot::TopicView;
+use chronik_wal::disk::Disk;
+use chronik_wal::entry::{GroupState, LogEntry, LogSink, LogStart};
+use chronik_wal::partition::{FileDone, PartitionLog, SetAside};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::recovery::{Recovered, RecoveredGroup};
+use chronik_wal::tiered::FormatError;
+
+use super::files::{Fault, few_entries, is_sole_voter, open_group};
+use super::{Damaged, OpenError, ShardParams};
+use crate::partition::{Partition, producer_limits};
+use crate::{Shard, topics};
+
+/// The inputs and memory budgets of the replicas that are being opened.
+struct Loader<'a> {
+    disk: &'a dyn Disk,
+    seed: &'a ShardParams,
+    tail_bytes: usize,
+    recovery_bytes: u64,
+}
+
+impl Shard {
+    pub(super) fn load_partitions(
+        &mut self,
+        disk: &dyn Disk,
+        seed: &ShardParams,
+        recovered: &mut Recovered,
+    ) -> Result<(), OpenError> {
+        let snapshot = self.context.snapshot.clone();
+        let tail_bytes = usize::try_from(seed.limits.tail_bytes_max / 4).unwrap_or(usize::MAX);
+        let mut loader = Loader { disk, seed, tail_bytes, recovery_bytes: seed.limits.recovery_bytes_max };
+        for topic in snapshot.topics.values() {
+            for number in 0..topic.partitions.len() {
+                self.load_partition(&mut loader, topic, number, recovered)?;
+            }
+        }
+        self.storage.find_set_aside(&self.context, SetAside::list(disk, &self.context.store));
+        Ok(())
+    }
+
+    fn load_partition(
+        &mut self,
+        loader: &mut Loader<'_>,
+        topic: &TopicView,
+        number: usize,
+        recovered: &mut Recovered,
+    ) -> Result<(), OpenError> {
+        let view = &topic.partitions[number];
+        let Some(own) = self.context.own_replica(view) else { return Ok(()) };
+        let (group, identity) = (view.group, topics::identity(topic, number as i32, view.group));
+        let (found, in_wal) = (recovered.groups.remove(&group), recovered.damage.reason(group));
+        let is_current = |found: &RecoveredGroup| found.state.as_ref().is_none_or(|state| state.peer == own);
+        let fault = match (in_wal, &found) {
+            (Some(reason), _) => Fault::new(reason.to_owned(), true),
+            (None, Some(found)) if is_current(found) => match self.open_replica(loader, topic, number, found)
+            {
+                Ok((partition, state, entries)) => {
+                    self.add_recovered(partition, state, entries)?;
+                    self.add_coordinator(&topic.name, group, number as i32);
+                    return Ok(());
+                }
+                Err(fault) if fault.is_corruption || is_planted(Bug::UnopenedReplicaDeleted) => fault,
+                Err(fault) => return Err(fault.into_error(group)),
+            },
+            // This node's replica is new and starts empty (rule 8). Any files belong to an earlier one.
+            (None, earlier) => {
+                if earlier.is_some() {
+                    self.context.wal.put_removed(group);
+                }
+                let files = PartitionLog::new(
+                    &self.context.store,
+                    identity,
+                    LogStart::default(),
+                    topics::file_limits(topic),
+                );
+                if !is_planted(Bug::MissingWalIsEmpty)
+                    && let FileDone::Moved(Err(error)) = files.set_aside(own, true).run(loader.disk)
+                {
+                    return Err(Fault::from(error).into_error(group));
+                }
+                self.add_partition(topic, number);
+                return Ok(());
+            }
+        };
+        let found = found.unwrap_or_default();
+        let entries =
+            if in_wal.is_some() { Vec::new() } else { few_entries(loader.disk, loader.seed, group, &found) };
+        let damaged = Damaged {
+            identity,
+            reason: fault.reason,
+            peer: own,
+            // Entries that are not in memory cannot be written again, so their WAL segments must be kept.
+            in_wal: in_wal.is_some() || entries.len() < found.entries.len(),
+            state: found.state,
+            flushed: found.flushed,
+            entries,
+            is_foreign: fault.is_foreign,
+            leader: Default::default(),
+        };
+        self.mark_damaged(damaged, view.target().len() > 1);
+        Ok(())
+    }
+
+    /// Returns a replica with its Raft state, and the entries that are not in its files.
+    fn open_replica(
+        &mut self,
+        loader: &mut Loader<'_>,
+        topic: &TopicView,
+        number: usize,
+        found: &RecoveredGroup,
+    ) -> Result<(Partition, GroupState, Vec<LogEntry>), Fault> {
+        let (context, view, disk) = (&mut self.context, &topic.partitions[number], loader.disk);
+        let (group, identity) = (view.group, topics::identity(topic, number as i32, view.group));
+        let (policy, limits) =
+            (topics::roll_policy(&context.snapshot, &topic.config, &topic.name), topics::file_limits(topic));
+        let opened = open_group(
+            disk,
+            loader.seed,
+            &context.store,
+            identity,
+            limits,
+            group,
+            found.clone(),
+            &policy,
+            &mut loader.tail_bytes,
+        )?
+        .fit(disk, &policy, &mut loader.recovery_bytes)?;
+        let (name, state) = (topics::partition_name(topic, number as i32), opened.state);
+        let log_end = opened.entries.last().map_or(opened.files.written().next_offset, LogEntry::next_offset);
+        let mut partition =
+            Partition::recovered(name, group, topic.config.clone(), opened.files, &state, &context.config);
+        partition.members = view.replicas.to_vec();
+        let producers =
+            partition.restore_tiered(&state.snapshot_data, state.log_start.base_offset).map_err(|error| {
+                let reason =
+                    format!("the list of the objects of {}-{number} in tiered storage: {error}", topic.name);
+                Fault::new(reason, !matches!(error, FormatError::Level(_)))
+            })?;
+        partition.replay_tiered();
+        let limits = producer_limits(&context.config);
+        partition.recover_producers(
+            disk,
+            opened.snapshot,
+            &producers,
+            log_end,
+            limits,
+            loader.seed.wall_ms,
+        )?;
+        if is_sole_voter(&state) {
+            // A producer snapshot beyond the log end covers entries that a repair discarded. No other replica can
+            // restore them, so remove such snapshots.
+            partition.files.remove_snapshots_above(disk, log_end)?;
+        }
+        context.wal.restore_placed(group, opened.placed);
+        Ok((partition, state, opened.entries))
+    }
+
+    /// Takes a replica offline because its log has lost acknowledged data (core/docs/safety.md, rules 3 and 8).
+    fn mark_damaged(&mut self, damaged: Damaged, has_replicas: bool) {
+        let (group, name) = (damaged.identity.group, damaged.identity.directory_name());
+        let rebuild = if has_replicas {
+            "it is rebuilt as soon as the other replicas have a leader; if they have none, "
+        } else {
+            ""
+        };
+        tracing::error!(
+            group = group.0,
+            reason = damaged.reason,
+            "{name} is corrupt and stays offline (KAFKA_STORAGE_ERROR), and its files are kept: {rebuild}stop this \
+             node, and put the right files back or run `chronik-server log repair`"
+        );
+        if damaged.in_wal {
+            tracing::error!(
+                shard = self.context.id.0,
+                "the WAL of this shard is not recycled until the corrupt partition {name} is repaired or \
+                 replaced; produce requests to all partitions of the shard wait once the WAL is full"
+            );
+        }
+        self.context.damaged.insert(group, damaged);
+    }
+}

@@ -1,0 +1,80 @@
+//! Decides when the files of replaced replicas are removed (core/docs/safety.md, rule 37). Runs on the shard.
+//!
+//! Invariant: they stay until the replacement is complete or the topic is deleted. If the disk cannot hold both
+//! copies, only those records are freed that the successor has received, which its leader has read and verified.
+
+use std::path::PathBuf;
+
+use chronik_wal::partition::SetAside;
+use chronik_wal::types::KafkaOffset;
+use uuid::Uuid;
+
+use super::Storage;
+use crate::context::ShardContext;
+use crate::{Job, JobOwner};
+
+struct Directory {
+    files: SetAside,
+    topic: Uuid,
+    index: i32,
+    freed_below: KafkaOffset,
+}
+
+/// The directories that this shard will remove.
+#[derive(Default)]
+pub(super) struct Directories(Vec<Directory>);
+
+impl Storage {
+    /// Resumes the replacements that a restart has interrupted. Any other directory is left to the operator: after
+    /// `cluster recover`, for example, it may have more records than its successor.
+    pub(crate) fn find_set_aside(&mut self, context: &ShardContext, found: Vec<SetAside>) {
+        for files in found {
+            let (Some(partition), Some(view)) =
+                (context.partitions.get(&files.group), context.placement(files.group))
+            else {
+                continue;
+            };
+            if context.own_replica(view) == Some(files.successor) && view.replicas.len() > 1 {
+                self.keep_set_aside(partition.name.topic_id, partition.name.index, files.path);
+            } else {
+                tracing::warn!(path = %files.path.display(), "the files of an earlier replica are kept; remove them if they are not needed");
+            }
+        }
+    }
+
+    /// Takes over a directory that was just renamed.
+    pub(super) fn keep_set_aside(&mut self, topic: Uuid, index: i32, path: PathBuf) {
+        let Some(files) = SetAside::parse(path.clone()) else {
+            return tracing::warn!(path = %path.display(), "the files of another partition were moved aside, and are never deleted");
+        };
+        tracing::info!(path = %path.display(), "the files of a replaced replica are kept until the new replica is in sync");
+        self.set_aside.0.push(Directory { files, topic, index, freed_below: KafkaOffset(0) });
+    }
+
+    /// Removes what is no longer needed. Called every second.
+    pub(super) fn release_set_aside(&mut self, context: &mut ShardContext) {
+        if self.set_aside.0.is_empty()
+            || context.jobs.values().any(|owner| matches!(owner, JobOwner::SetAside))
+        {
+            return;
+        }
+        let needs_space =
+            context.space.is_low() || context.spare_space() == 0 || context.memory.files_are_full;
+        self.set_aside.0.retain_mut(|directory| {
+            let view = context.snapshot.partition(&directory.topic, directory.index);
+            if view.is_none_or(|view| !view.is_reassigning()) {
+                context.start_job(JobOwner::SetAside, Job::File(directory.files.release(None)));
+                return false;
+            }
+            let successor = context.partitions.get(&directory.files.group).filter(|_| needs_space);
+            if let Some(copied) = successor
+                .map(|partition| partition.high_watermark)
+                .filter(|copied| *copied > directory.freed_below)
+            {
+                directory.freed_below = copied;
+                context.start_job(JobOwner::SetAside, Job::File(directory.files.release(Some(copied))));
+            }
+            true
+        });
+    }
+}

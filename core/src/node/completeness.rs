@@ -1,0 +1,132 @@
+//! Checks that the parts of a data directory belong together: `meta.properties`, the WAL of each shard, the metadata
+//! log and the partition files. Read-only and blocking; shared by startup and the repair commands.
+//!
+//! Invariant: these checks run before a WAL is opened or a partition is cut to its checkpoint. A missing or older
+//! part therefore destroys nothing, and the node works again once it is put back (core/docs/safety.md, rule 37).
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use chronik_wal::disk::Disk;
+use chronik_wal::identity::{Identity, IdentityError, identity_path, shard_of};
+use chronik_wal::partition::{FileStore, FilesError, PartitionLog};
+use chronik_wal::recovery::{Recovered, RecoveredGroup};
+use chronik_wal::shard_wal::{PARTITIONS, shard_directory};
+use chronik_wal::types::{RaftGroupId, ShardId};
+
+use crate::metadata::snapshot::Snapshot;
+use crate::metadata::state::MetadataState;
+use crate::shard::topics::{identity as partition_identity, metadata_identity};
+
+/// A WAL that lacks data which the node has had.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the WAL in {} is missing, incomplete or older than the node's other files: {evidence}. No record was deleted. Put \
+     the right files back, or mount their disk. If they are lost, run `chronik-server log repair`, or replace this \
+     node if its partitions have other replicas (see \"Backup and restore\" in the manual)",
+    directory.display()
+)]
+pub struct IncompleteWal {
+    pub(super) directory: PathBuf,
+    pub(super) evidence: String,
+}
+
+/// Rejects a directory that has data but no `meta.properties`, instead of treating it as a new node.
+pub(super) fn check_new(disk: &dyn Disk, data_dir: &Path) -> Result<(), IdentityError> {
+    let has_data = |path: &PathBuf| {
+        disk.list_dir(path).is_ok_and(|all| {
+            all.iter().any(|entry| entry.is_dir && entry.name.ends_with(|c: char| c.is_ascii_digit()))
+        })
+    };
+    let Some(used) = ["wal", PARTITIONS].map(|name| data_dir.join(name)).into_iter().find(has_data) else {
+        return Ok(());
+    };
+    let why = format!(
+        "the file is missing, although {} has data; put the file back, or move the whole data directory aside",
+        used.display()
+    );
+    Err(IdentityError::Io { what: "read", path: identity_path(data_dir), source: io::Error::other(why) })
+}
+
+/// Rejects a `meta.properties` from before the node had more shards.
+pub(super) fn check_shard_count(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    identity: &Identity,
+) -> Result<(), IdentityError> {
+    let next = shard_directory(identity.wal_root(data_dir), ShardId(identity.shards));
+    if disk.list_dir(&next).unwrap_or_default().is_empty() {
+        return Ok(());
+    }
+    let why = format!(
+        "it says shards={}, but {} exists, so one of them is an older copy",
+        identity.shards,
+        next.display()
+    );
+    Err(IdentityError::Damaged { path: identity_path(data_dir), why })
+}
+
+/// Marks the WALs that are incomplete, as far as that shows without the cluster metadata.
+pub(super) fn check_wals(
+    disk: &dyn Disk,
+    store: &FileStore,
+    identity: &Identity,
+    wals: &mut [Recovered],
+) -> Result<(), FilesError> {
+    // Every shard has written to its WAL before the node stores a cluster id.
+    for wal in wals.iter_mut().filter(|wal| wal.last_turn.0 == 0 && identity.cluster_id.is_some()) {
+        wal.mark_incomplete("it has no data, although this node has run before".to_owned());
+    }
+    let (wal, nothing) = (&mut wals[0], RecoveredGroup::default());
+    let found = wal.groups.get(&RaftGroupId::METADATA).unwrap_or(&nothing);
+    if wal.damage.reason(RaftGroupId::METADATA).is_none()
+        && let Some(evidence) = PartitionLog::beyond_wal(disk, store, &metadata_identity(), found)?
+    {
+        wal.mark_incomplete(evidence);
+    }
+    Ok(())
+}
+
+/// Marks the WALs that are older than the files of one of their partitions.
+pub(super) fn check_partitions(
+    disk: &dyn Disk,
+    store: &FileStore,
+    identity: &Identity,
+    snapshot: &Snapshot,
+    wals: &mut [Recovered],
+) -> Result<(), FilesError> {
+    let nothing = RecoveredGroup::default();
+    for topic in snapshot.topics.values() {
+        for (view, index) in topic.partitions.iter().zip(0..) {
+            let wal = &mut wals[usize::from(shard_of(view.group, identity.shards).0)];
+            let Some(own) =
+                view.replica_on(identity.node).filter(|_| wal.damage.reason(view.group).is_none())
+            else {
+                continue;
+            };
+            // The files of a joining replica may still be those of its predecessor, and are then set aside.
+            let found = wal.groups.get(&view.group).or((!view.adding.contains(&own)).then_some(&nothing));
+            if let Some(found) = found
+                && let Some(evidence) = PartitionLog::beyond_wal(
+                    disk,
+                    store,
+                    &partition_identity(topic, index, view.group),
+                    found,
+                )?
+            {
+                wal.mark_incomplete(evidence);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the Raft groups whose replicas were created after the last entry of the metadata. A node acts on an entry
+/// only once its commit is durable, so these groups prove that the metadata log has lost its end.
+pub(super) fn newer_groups(state: &MetadataState, wals: &[Recovered]) -> Vec<RaftGroupId> {
+    let (_, next_peer) = state.next_ids();
+    let all = wals.iter().flat_map(|wal| &wal.groups).filter(|(group, _)| **group != RaftGroupId::METADATA);
+    all.filter(|(_, found)| found.state.as_ref().is_some_and(|own| own.peer >= next_peer))
+        .map(|(group, _)| *group)
+        .collect()
+}

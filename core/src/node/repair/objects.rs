@@ -1,0 +1,88 @@
+//! Repairs the object list of a partition whose oldest segments are lost, together with the list's entries in them.
+//! Blocking; reads only the disk.
+//!
+//! Every object's footer lists all objects before it, so one surviving entry restores the whole list. The log start
+//! of a tiered partition then stays where it was, and the lost segments are read from the store.
+
+use chronik_wal::entry::{EntryKind, LogEntry};
+use chronik_wal::partition::{PartitionIdentity, PartitionLog};
+use chronik_wal::recovery::EntryReader;
+use chronik_wal::shard_wal::WalConfig;
+use chronik_wal::tiered::{Checkpoint, ObjectList, Row, TieredChange};
+use chronik_wal::types::{KafkaOffset, RaftIndex};
+
+use super::prefix::Prefix;
+use super::{Repair, RepairError};
+
+/// The level of a row whose objects are unknown. No list merges rows as often, so this one is never merged.
+const UNKNOWN_RUN_LEVEL: u8 = 64;
+
+impl Repair<'_> {
+    pub(super) fn reconnect_objects(
+        &self,
+        config: &WalConfig,
+        name: &PartitionIdentity,
+        is_tiered: bool,
+        prefix: &mut Prefix,
+    ) -> Result<(), RepairError> {
+        let (data, start) = (prefix.state.snapshot_data.clone(), prefix.state.log_start);
+        let (Ok((stored, producers)), Some(files)) = (Checkpoint::split(&data), &prefix.files) else {
+            return Ok(());
+        };
+        let mut entries = PartitionLog::salvaged_entries(self.disk, &self.store, name, files)?;
+        let mut reader = EntryReader::new(self.disk, config);
+        for location in prefix.entries.iter().filter(|location| location.kind == EntryKind::Tiered) {
+            entries.push(reader.read(name.group, location)?);
+        }
+        prefix.known_start = stored.as_ref().map_or(prefix.known_start, |stored| stored.log_start);
+        let is_alone =
+            chronik_raft::voters(&prefix.state.configuration).is_some_and(|voters| voters.len() == 1);
+        let in_files = files.end.unwrap_or_default().index;
+        let commit = prefix
+            .raft_state
+            .filter(|_| !is_alone)
+            .map_or(prefix.last, |(hard, _)| hard.commit.max(in_files));
+        let checkpoint = match (newest_object(&entries, commit), stored) {
+            (Some((index, log_start, row)), stored) if row.next() >= start.base_offset => {
+                let log_start = if is_tiered { log_start.max(prefix.known_start) } else { start.offset };
+                let level = if log_start < row.from { UNKNOWN_RUN_LEVEL } else { 0 };
+                let expired_bytes = stored
+                    .as_ref()
+                    .map_or(0, |stored| stored.list.total_bytes() - stored.list.listed_bytes());
+                let run = Row { from: log_start.min(row.from), level, ..row };
+                // Treating the list as replayed puts its local start at the first surviving segment.
+                let mut list = ObjectList::restored(
+                    run,
+                    row.total_bytes.saturating_sub(expired_bytes),
+                    start.base_offset,
+                    true,
+                );
+                list.trim(log_start);
+                prefix.tiered_start = Some(log_start);
+                Checkpoint {
+                    index,
+                    log_start,
+                    list,
+                    epochs: stored.map(|stored| stored.epochs).unwrap_or_default(),
+                }
+            }
+            // Some of the lost records were not uploaded, so the log begins after them.
+            (_, Some(mut stored)) => {
+                stored.list.trim(start.offset);
+                Checkpoint { log_start: start.offset, ..stored }
+            }
+            (_, None) => return Ok(()),
+        };
+        prefix.state.snapshot_data = checkpoint.encode_before(producers);
+        Ok(())
+    }
+}
+
+/// Returns the index, the log start and the row of the last entry that has added an object, up to `commit`.
+fn newest_object(entries: &[LogEntry], commit: RaftIndex) -> Option<(RaftIndex, KafkaOffset, Row)> {
+    let mut committed = entries.iter().rev().filter(|entry| entry.index <= commit);
+    committed.find_map(|entry| match entry.tiered()?.change {
+        TieredChange::Object { log_start, row, .. } => Some((entry.index, log_start, row)),
+        TieredChange::LocalStart(_) | TieredChange::Clear(_) => None,
+    })
+}

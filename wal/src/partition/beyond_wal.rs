@@ -1,0 +1,116 @@
+//! Checks that a WAL has the records that startup is about to cut from a partition's files (core/docs/safety.md,
+//! rule 37). Read-only and blocking; runs before any shard is opened.
+//!
+//! Invariant: a batch reaches its partition file only after it is committed and durable in this node's WAL. A
+//! valid batch beyond the end of the WAL therefore proves that the WAL is incomplete or an older copy. The
+//! exception is a batch that a repair has given up, and a repair raises the term above those batches.
+
+use std::io;
+use std::path::Path;
+
+use super::error::FilesError;
+use super::headers::Headers;
+use super::names::{Part, PartitionIdentity, file_name, log_path};
+use super::open::Listing;
+use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile};
+use super::{FileStore, PartitionLog};
+use crate::batch::BatchInfo;
+use crate::disk::{self, Disk, OpenMode};
+use crate::entry::EntryKind;
+use crate::frame::batch_is_valid;
+use crate::recovery::RecoveredGroup;
+use crate::shard_wal::PAYLOAD_MAX;
+use crate::types::KafkaOffset;
+
+impl PartitionLog {
+    /// Describes a committed batch that the partition's files have and `found` lacks, if there is one.
+    ///
+    /// # Errors
+    /// If the files cannot be accessed or have a newer format. Corruption is left to [`Self::open`].
+    pub fn beyond_wal(
+        disk: &dyn Disk,
+        store: &FileStore,
+        identity: &PartitionIdentity,
+        found: &RecoveredGroup,
+    ) -> Result<Option<String>, FilesError> {
+        let dir = store.data_dir.join(identity.directory_name());
+        match search(disk, &dir, identity, found) {
+            Err(error) if error.is_corruption() => Ok(None),
+            result => result,
+        }
+    }
+}
+
+fn search(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: &PartitionIdentity,
+    found: &RecoveredGroup,
+) -> Result<Option<String>, FilesError> {
+    let (start, term) =
+        found.state.as_ref().map(|state| (state.log_start, state.hard.term)).unwrap_or_default();
+    let point = found.flushed.filter(|point| point.index > start.index);
+    let unknown_from = match found.entries.last() {
+        Some(last) => last.base_offset.plus((last.kind == EntryKind::Batch).into()),
+        None => point.map_or(start.base_offset, |point| point.next_offset),
+    };
+    let is_unknown =
+        |info: &BatchInfo| info.base_offset >= unknown_from && info.leader_epoch >= term.leader_epoch();
+    let bases = Listing::read(disk, dir)?.bases;
+    for &base in bases.range(point.unwrap_or_default().segment_base..) {
+        let is_before_end = bases.range(base.plus(1)..).next().is_some_and(|next| *next <= unknown_from);
+        if !belongs_to(disk, dir, base, identity)? || is_before_end {
+            continue;
+        }
+        let from = point
+            .filter(|point| point.segment_base == base)
+            .map_or((0, base), |point| (point.position, point.next_offset));
+        let path = log_path(dir, base);
+        if let Some(offset) =
+            find_batch(disk, &path, from, is_unknown).map_err(|error| FilesError::read(&path, error))?
+        {
+            return Ok(Some(format!(
+                "{} has the committed offset {offset}, which the WAL lacks",
+                path.display()
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns whether a segment belongs to the partition, rather than to a deleted topic of the same name.
+fn belongs_to(
+    disk: &dyn Disk,
+    dir: &Path,
+    base: KafkaOffset,
+    identity: &PartitionIdentity,
+) -> Result<bool, FilesError> {
+    let path = dir.join(file_name(base, Part::Raft.extension()));
+    let bytes =
+        disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX).map_err(|error| FilesError::read(&path, error));
+    match bytes.and_then(|bytes| RaftFile::decode(&path, bytes, |_| false)) {
+        Err(error) if error.is_corruption() => Ok(false),
+        file => Ok(file?.header.group == identity.group),
+    }
+}
+
+/// Returns the offset of the first valid batch for which `is_wanted` is true.
+fn find_batch(
+    disk: &dyn Disk,
+    path: &Path,
+    (position, offset): (u64, KafkaOffset),
+    is_wanted: impl Fn(&BatchInfo) -> bool,
+) -> io::Result<Option<KafkaOffset>> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut headers = Headers::new(&*file, position, offset)?;
+    while let Some((position, info)) = headers.next()? {
+        if is_wanted(&info) && info.size_bytes <= PAYLOAD_MAX {
+            let mut batch = vec![0; info.size_bytes];
+            file.read_exact_at(&mut batch, position)?;
+            if batch_is_valid(&batch) {
+                return Ok(Some(info.base_offset));
+            }
+        }
+    }
+    Ok(None)
+}

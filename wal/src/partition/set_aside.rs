@@ -1,0 +1,153 @@
+//! The files of a replaced replica, which are kept until its successor has the same records (core/docs/safety.md,
+//! rule 37). The jobs run on helper threads.
+//!
+//! The directory is renamed to `<topic>-<partition>.<topic id>.<Raft group>.<successor's peer id>.replaced-stray`.
+//! Every release leaves a name that ends in `-stray` alone.
+//!
+//! Invariant: a directory that names another partition becomes an ordinary stray directory, and is never removed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::delete::free_name;
+use super::error::FilesError;
+use super::headers::Headers;
+use super::jobs::{FileJob, Work, move_directory};
+use super::names::{log_path, topic_id_in};
+use super::open::Listing;
+use super::{FileStore, PartitionLog};
+use crate::disk::destroy::{self, Reason};
+use crate::disk::{Disk, OpenMode};
+use crate::frame::BLOCK;
+use crate::types::{KafkaOffset, PeerId, RaftGroupId};
+
+const SUFFIX: &str = ".replaced-stray";
+
+/// Begins a `.log` file whose first batches were freed. The position and offset of the next batch follow.
+const FREED: &[u8; 8] = b"freed-1\n";
+
+/// The directory of a replaced replica.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SetAside {
+    /// The directory.
+    pub path: PathBuf,
+    /// The partition's Raft group.
+    pub group: RaftGroupId,
+    /// The replica that replaced the owner of these files.
+    pub successor: PeerId,
+}
+
+impl SetAside {
+    /// Parses the path of a directory that [`PartitionLog::set_aside`] has renamed.
+    #[must_use]
+    pub fn parse(path: PathBuf) -> Option<Self> {
+        let mut numbers = path.to_str()?.strip_suffix(SUFFIX)?.rsplit('.').map(|part| part.parse().ok());
+        let (successor, group) = (PeerId(numbers.next()??), RaftGroupId(numbers.next()??));
+        Some(Self { path, group, successor })
+    }
+
+    /// Lists a node's directories of replaced replicas. Those that cannot be listed stay on disk.
+    #[must_use]
+    pub fn list(disk: &dyn Disk, store: &FileStore) -> Vec<Self> {
+        let entries = disk.list_dir(&store.data_dir).unwrap_or_default();
+        entries.iter().filter_map(|entry| Self::parse(store.data_dir.join(&entry.name))).collect()
+    }
+
+    /// Returns a job that frees the records below `copied`, which the successor must have received from its leader.
+    /// With `None`, the job removes the directory. Its result is `Unlinked`.
+    #[must_use]
+    pub fn release(&self, copied: Option<KafkaOffset>) -> FileJob {
+        FileJob(Work::Release(ReleaseJob { dir: self.path.clone(), copied }))
+    }
+}
+
+impl PartitionLog {
+    /// Returns a job that renames the directory, so that `successor` can start empty. Its result is `Moved`.
+    /// A directory that names another partition is moved only if `was_foreign` says that startup found it so.
+    /// Otherwise it belongs to a newer topic of the same name.
+    ///
+    /// # Panics
+    /// If a job that changes files is in flight.
+    #[must_use]
+    pub fn set_aside(self, successor: PeerId, was_foreign: bool) -> FileJob {
+        assert!(!self.is_busy(), "one job that changes files at a time");
+        FileJob(Work::SetAside(SetAsideJob { log: Box::new(self), successor, was_foreign }))
+    }
+}
+
+pub(super) struct SetAsideJob {
+    log: Box<PartitionLog>,
+    successor: PeerId,
+    was_foreign: bool,
+}
+
+impl SetAsideJob {
+    pub(super) fn run(self, disk: &dyn Disk) -> Result<Option<PathBuf>, FilesError> {
+        let PartitionLog { store, identity, dir, segments, .. } = *self.log;
+        let is_foreign = identity.is_foreign(disk, &dir);
+        let mut to = store
+            .data_dir
+            .join(identity.name_with_id(&format!(".{}.{}{SUFFIX}", identity.group, self.successor.0)));
+        if is_foreign || disk.exists(&to).map_err(|error| FilesError::read(&to, error))? {
+            let id = topic_id_in(disk, &dir).unwrap_or_default();
+            to = free_name(disk, &store.data_dir, &identity.directory_name(), &id)?;
+        }
+        let moved =
+            if is_foreign && !self.was_foreign { Ok(None) } else { move_directory(disk, &dir, to, None) };
+        segments.iter().for_each(|segment| store.cache.forget(&segment.files));
+        moved
+    }
+}
+
+pub(super) struct ReleaseJob {
+    dir: PathBuf,
+    copied: Option<KafkaOffset>,
+}
+
+impl ReleaseJob {
+    pub(super) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
+        let failed = |error| FilesError::write(&self.dir, "removing", error);
+        let Some(copied) = self.copied else {
+            return destroy::remove_directory(disk, &self.dir, Reason::Rebuilt).map(drop).map_err(failed);
+        };
+        let bases = Listing::read(disk, &self.dir)?.bases;
+        let mut begun = bases.range(..=copied);
+        let Some(&last) = begun.next_back() else { return Ok(()) };
+        for base in begun {
+            destroy::remove_file(disk, &log_path(&self.dir, *base), Reason::Rebuilt).map_err(failed)?;
+        }
+        match free_prefix(disk, &log_path(&self.dir, last), last, copied) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
+            freed => freed.map_err(failed),
+        }
+    }
+}
+
+/// Frees the batches below `copied` within one segment, because the disk may not hold even that segment twice.
+fn free_prefix(disk: &dyn Disk, path: &Path, base: KafkaOffset, copied: KafkaOffset) -> io::Result<()> {
+    let block = BLOCK as u64;
+    if disk.file_len(path).unwrap_or(0) <= block {
+        return Ok(());
+    }
+    let (file, mut head) = (disk.open(path, OpenMode::ReadWrite)?, [0; 24]);
+    file.read_exact_at(&mut head, 0)?;
+    let resumed = head.strip_prefix(FREED).map(|mut rest| (rest.get_u64(), KafkaOffset(rest.get_i64())));
+    let (mut end, mut next) = resumed.unwrap_or((0, base));
+    let mut headers = Headers::new(&*file, end.min(file.len()?), next)?;
+    while let Some((position, info)) = headers.next()?.filter(|(_, info)| info.next_offset() <= copied) {
+        (end, next) = (position + info.size_bytes as u64, info.next_offset());
+    }
+    if end <= block {
+        return Ok(());
+    }
+    let mut head = FREED.to_vec();
+    head.put_u64(end);
+    head.put_i64(next.0);
+    // ORDER: the position is durable before the headers that lead to it are freed.
+    destroy::overwrite(&*file, &head, 0, Reason::Rebuilt)?;
+    file.fdatasync()?;
+    destroy::punch_hole(&*file, block, end - block, Reason::Rebuilt)
+}
