@@ -57,7 +57,7 @@ pub enum Command {
     /// Exit status: 0 on success or if the cluster is healthy; 1 on failure or if it is unhealthy; 2 if the
     /// command line is invalid; 3 if no node is reachable.
     Cluster(ClusterArgs),
-    /// Check the object store of tiered storage.
+    /// Check the object store of tiered storage, or take it over after a recovery.
     Store(StoreArgs),
     /// Copy topics from another cluster with the same offsets, and switch over.
     Mirror(MirrorArgs),

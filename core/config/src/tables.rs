@@ -1,4 +1,4 @@
-//! The configs of Kafka 4.4.0, plus chronik's `write.caching`, parsed once from the tables in this directory.
+//! The configs of Kafka 4.4.0, plus a few of chronik's own, parsed once from the tables in this directory.
 //!
 //! The tables contain the data from Kafka's documentation (name, type, default, valid
 //! values, importance, and update mode or server default) and two chronik columns: the level of support, and

@@ -10,6 +10,34 @@ use super::topic::is_compacting;
 /// The broker config that shows whether a node has an object store.
 pub const SYSTEM_ENABLE: &str = "remote.log.storage.system.enable";
 
+/// The broker config that stops all changes to the object store.
+pub const READ_ONLY: &str = "store.read.only";
+
+/// The broker config with the time for which no records are deleted from the store after a restore.
+pub const RESTORE_GRACE: &str = "store.restore.grace.ms";
+
+/// The topic configs that decide when records leave a log. A backup of the metadata includes their defaults.
+const EXPIRY_CONFIGS: [&str; 5] =
+    ["cleanup.policy", "delete.retention.ms", "min.compaction.lag.ms", "retention.bytes", "retention.ms"];
+
+/// Returns the values of those configs for a topic without overrides, and the broker configs that a restore needs.
+#[must_use]
+pub fn expiry_defaults(layers: &BrokerLayers) -> ConfigMap {
+    let definitions = EXPIRY_CONFIGS.into_iter().flat_map(topic_config);
+    let of_topics =
+        definitions.map(|definition| (definition.name, topic_value(definition, &ConfigMap::new(), layers)));
+    let of_broker = [RESTORE_GRACE, "transaction.max.timeout.ms"]
+        .into_iter()
+        .filter_map(|name| Some((name, layers.effective(name)?)));
+    of_topics.chain(of_broker).map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Returns `store.restore.grace.ms`.
+#[must_use]
+pub fn restore_grace_ms(layers: &BrokerLayers) -> i64 {
+    layers.effective(RESTORE_GRACE).and_then(|ms| ms.parse().ok()).unwrap_or(i64::MAX)
+}
+
 const ENABLE: &str = "remote.storage.enable";
 const COPY_DISABLE: &str = "remote.log.copy.disable";
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";

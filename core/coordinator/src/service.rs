@@ -316,6 +316,11 @@ impl GroupCoordinator {
         })
     }
 
+    /// Returns, for each of [`Self::committed_offset_records`], whether transactions commit that offset.
+    pub fn transactional_offsets(&self) -> impl Iterator<Item = bool> {
+        self.store.all_offsets().filter_map(|(.., slot)| slot.committed().map(|_| slot.is_transactional))
+    }
+
     /// Returns all committed offsets as (group, topic, partition, offset).
     pub fn committed_offsets(&self) -> impl Iterator<Item = (&str, &str, i32, i64)> {
         self.store.all_offsets().filter_map(|(group, topic, partition, slot)| {

@@ -45,6 +45,8 @@ impl Change {
 
 /// The state of one key: its committed value, and its pending values from oldest to newest.
 pub(super) struct Slot<T> {
+    /// Whether a transaction has committed a value since the log was last rewritten and loaded.
+    pub(super) is_transactional: bool,
     committed: Option<T>,
     /// Sequence number of the committed value's record in the partition log.
     order: u64,
@@ -53,7 +55,7 @@ pub(super) struct Slot<T> {
 
 impl<T> Default for Slot<T> {
     fn default() -> Self {
-        Self { committed: None, order: 0, pending: SmallVec::new() }
+        Self { committed: None, is_transactional: false, order: 0, pending: SmallVec::new() }
     }
 }
 
@@ -219,6 +221,7 @@ impl Store {
             let slot = self.offset_slot(group, topic, *partition);
             if commits && offset.order > slot.order {
                 (slot.committed, slot.order) = (Some(offset.value), offset.order);
+                slot.is_transactional = true;
             }
             self.drop_if_vacant(&key);
         }

@@ -39,13 +39,28 @@ pub struct PartitionStart {
     /// The encoded object list, in base64. Empty if the partition has no records.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     list: String,
+    /// The transactions that the end of the objects has cut, each as its producer id, its first offset and that end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    cut_transactions: Vec<(i64, KafkaOffset, KafkaOffset)>,
 }
 
 impl PartitionStart {
     /// Creates the state from an encoded object list.
     #[must_use]
     pub fn new(log_start: KafkaOffset, list: &[u8]) -> Self {
-        Self { log_start, list: STANDARD.encode(list) }
+        Self { log_start, list: STANDARD.encode(list), cut_transactions: Vec::new() }
+    }
+
+    /// Sets [`Self::cut_transactions`].
+    #[must_use]
+    pub fn with_cut_transactions(self, cut_transactions: Vec<(i64, KafkaOffset, KafkaOffset)>) -> Self {
+        Self { cut_transactions, ..self }
+    }
+
+    /// Returns the producer id and the offsets of each transaction whose end was not uploaded. They count as aborted.
+    #[must_use]
+    pub fn cut_transactions(&self) -> &[(i64, KafkaOffset, KafkaOffset)] {
+        &self.cut_transactions
     }
 
     /// Returns the encoded object list, or `None` if it is not base64.

@@ -295,6 +295,10 @@ pub(crate) enum JobOwner {
     ReadAhead(u64),
     /// A read of the next block of the object that is being built.
     Upload,
+    /// A read of a partition's first batch that is not uploaded, for its timestamp.
+    UploadLag(RaftGroupId),
+    /// A read of the next block of a lost object.
+    Scrub,
     /// Deletion of dropped segment files.
     Deleted,
     /// Removal of files that a replaced replica has left.

@@ -429,6 +429,10 @@ impl Shard {
                     );
                 }
             }
+            (JobOwner::UploadLag(group), JobDone::Block(read)) => {
+                self.tiering.inherited_batch_read(group, read)
+            }
+            (JobOwner::Scrub, JobDone::Block(read)) => self.tiering.scrub_block_read(&mut self.context, read),
             (JobOwner::Deleted | JobOwner::SetAside, JobDone::File(done)) => {
                 files_deleted(&mut self.context, done)
             }

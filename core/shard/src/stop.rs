@@ -103,6 +103,8 @@ impl Shard {
                     | JobOwner::Deleted
                     | JobOwner::SetAside
                     | JobOwner::Upload
+                    | JobOwner::UploadLag(_)
+                    | JobOwner::Scrub
                     | JobOwner::RemovedFiles(_)
                     | JobOwner::Compaction(_)
             )

@@ -266,6 +266,7 @@ impl Shard {
         for group in self.tiering.run(&mut self.context) {
             self.storage.delete_closed_segments(&mut self.context, group);
         }
+        self.clients.finish_deletes(&mut self.context);
         if let Some((is_identified, changes)) = self.tiering.take_progress(&self.context) {
             self.on_controller(|controller, context| {
                 controller.store_progressed(context, is_identified, changes)

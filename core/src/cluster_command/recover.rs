@@ -17,6 +17,9 @@ use crate::node::repair::recover::{Survey, survey};
 /// Maximum number of partitions named. The reported count always includes all of them.
 const NAMED_MAX: usize = 20;
 
+const STORE_NOTE: &str = "the node will only read the object store, because the original cluster may still need its \
+                          objects; if that cluster is gone, run `chronik-server store take-over` to resume uploads\n";
+
 /// Runs the command.
 ///
 /// # Errors
@@ -35,8 +38,9 @@ pub(super) fn command(args: &RecoverArgs) -> Result<Outcome, Failure> {
     if !args.yes && !confirmed(recovery.survey(), &mut io::stdin().lock())? {
         return Err(Failure::Refused("nothing was changed".to_owned()));
     }
+    let store_note = if recovery.uses_store() { STORE_NOTE } else { "" };
     let done = recovery.carry_out().map_err(refused)?;
-    Ok(Outcome::done(told(&done), json(&done)))
+    Ok(Outcome::done(told(&done) + store_note, json(&done, !store_note.is_empty())))
 }
 
 fn warning(survey: &Survey) -> String {
@@ -92,12 +96,13 @@ fn told(survey: &Survey) -> String {
     )
 }
 
-fn json(survey: &Survey) -> serde_json::Value {
+fn json(survey: &Survey, is_store_read_only: bool) -> serde_json::Value {
     json!({
         "node": survey.node.0,
         "cluster_id": survey.cluster_id,
         "given_up": survey.others.iter().map(|node| node.0).collect::<Vec<_>>(),
         "partitions_kept": survey.kept,
+        "store_read_only": is_store_read_only,
         "partitions_without_a_replica": survey.elsewhere,
         "damaged": survey.damaged.iter().map(|(partition, _)| partition).collect::<Vec<_>>(),
     })

@@ -338,6 +338,7 @@ impl Pump {
         for (id, request) in outputs.store {
             let (store, mailbox) =
                 self.store.as_ref().expect("a shard without an object store sends no requests to it");
+            self.snapshot.load().cluster_id.iter().for_each(|cluster| store.set_cluster(cluster));
             let mailbox = mailbox.clone();
             let deliver = move |item| mailbox.try_send(item).err().map(|Full(item)| item);
             store.submit(request, move |result| MailboxItem::StoreDone(id, result), deliver);

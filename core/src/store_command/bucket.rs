@@ -1,18 +1,19 @@
-//! Blocking access to a cluster's object store, for the commands. Repeats failed requests a few times.
+//! Blocking access to a cluster's object store, for the commands. Repeats failed requests, with a backoff.
 //!
 //! Invariant: the store is used only if it has the cluster's identity object. A wrong bucket, or a directory
 //! that this machine does not share with the nodes, would otherwise look like lost data.
 
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core_cli::cluster_command::Failure;
 use chronik_core_cli::store_view::{NodeStore, StoreView};
 use chronik_wal::store_settings::check_endpoint;
 use chronik_wal::tiered::{
-    Directory, Footer, Listing, ObjectKey, StoreError, StoreRequest, StoreResponse, layout,
+    Directory, Footer, History, Listing, ObjectKey, StoreError, StoreRequest, StoreResponse, layout,
 };
-use chronik_wal_remote::{Store, StoreSettings, StoreUrl};
+use chronik_wal_remote::{Store, StoreSettings, StoreUrl, is_throttled};
 
 use crate::config::cli::StoreAccessArgs;
 use crate::config::server::store::parse_credentials;
@@ -20,6 +21,10 @@ use crate::metadata::store::RestoredTopic;
 
 /// Number of attempts of each request.
 const ATTEMPTS: usize = 4;
+/// Time for which a request is repeated while the store says that it is overloaded.
+const THROTTLED_TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of blocks that are requested at once.
+const BLOCKS_PER_READ: usize = 4;
 
 /// Bytes read from the end of an object to get its footer. Few footers are larger.
 const FOOTER_BYTES_USUAL: u64 = 16 << 10;
@@ -65,6 +70,7 @@ impl Bucket {
                 if reasons.is_empty() { "every node must be up and have this version" } else { &reasons };
             return Err(refuse(&format!("the cluster has not been able to use it yet: {why}")));
         }
+        store.set_cluster(&cluster.cluster_id);
         let bucket = Self { store, cluster };
         match bucket.size(&format!("{}/{}", bucket.cluster.cluster_id, layout::IDENTITY))? {
             Some(_) => Ok(bucket),
@@ -82,11 +88,12 @@ impl Bucket {
 
     /// Returns `None` if the object does not exist.
     fn attempt<T>(&self, request: impl Fn() -> Result<T, StoreError>) -> Result<Option<T>, Failure> {
-        let mut result = request();
-        for _ in 1..ATTEMPTS {
-            if matches!(result, Err(StoreError::Failed(_))) {
-                result = request();
-            }
+        // The store's client pauses after each failure.
+        let (started, mut attempts, mut result) = (Instant::now(), 1, request());
+        while let Err(error @ StoreError::Failed(_)) = &result
+            && (attempts < ATTEMPTS || (is_throttled(error) && started.elapsed() < THROTTLED_TIMEOUT))
+        {
+            (attempts, result) = (attempts + 1, request());
         }
         match result {
             Ok(response) => Ok(Some(response)),
@@ -144,9 +151,9 @@ impl PartitionDirectory<'_> {
         format!("{}/{}", self.cluster_of(key), self.directory.object(key))
     }
 
-    /// Lists the objects. Start markers come from the partition's own cluster only.
-    pub(super) fn list(&self) -> Result<Listing, Failure> {
-        let mut listing = Listing::default();
+    /// Lists the objects. Markers come from the partition's own cluster only.
+    pub(super) fn list(&self) -> Result<(Listing, History), Failure> {
+        let (mut listing, mut history) = (Listing::default(), History::default());
         let origins = self.restored.iter().flat_map(|topic| &topic.origins).map(|origin| &*origin.cluster);
         for cluster in origins.chain([self.cluster]) {
             for (name, bytes) in self.bucket.list(&format!("{cluster}/{}", self.directory))? {
@@ -154,10 +161,33 @@ impl PartitionDirectory<'_> {
                     == cluster
                 {
                     listing.add(&name, bytes);
+                    history.add(&name);
                 }
             }
         }
-        Ok(listing)
+        Ok((listing, history))
+    }
+
+    /// Downloads an object's blocks in order. Stops and returns false at the first whose checksum does not match.
+    pub(super) fn read_blocks(&self, footer: &Footer, mut take: impl FnMut(&[u8])) -> Result<bool, Failure> {
+        for (first, blocks) in (0..).step_by(BLOCKS_PER_READ).zip(footer.blocks.chunks(BLOCKS_PER_READ)) {
+            let mut rest = self
+                .bucket
+                .read(&self.path(&footer.row.key), footer.positions_of(first..first + blocks.len()))?;
+            for block in blocks {
+                let data = rest.split_to(rest.len().min(block.bytes as usize));
+                if block.verify(&data).is_err() {
+                    return Ok(false);
+                }
+                take(&data);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Downloads an object, and returns whether all its checksums match.
+    pub(super) fn is_intact(&self, key: &ObjectKey, size: u64) -> Result<bool, Failure> {
+        self.footer(key, size)?.map_or(Ok(false), |footer| self.read_blocks(&footer, |_| ()))
     }
 
     /// Reads the footer of an object with `size` bytes. Returns `None` if it is missing or corrupt.

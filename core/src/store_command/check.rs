@@ -22,9 +22,6 @@ use super::workers;
 use crate::config::cli::{CheckArgs, ClientArgs};
 use crate::metadata::store::RestoredTopic;
 
-/// Number of blocks that `--read` requests at once.
-const BLOCKS_PER_READ: usize = 4;
-
 /// Maximum number of problems and of notes in the text output. The JSON output has all of them.
 const LINES_MAX: usize = 100;
 
@@ -45,6 +42,12 @@ pub(super) fn run(client: &ClientArgs, args: &CheckArgs) -> Result<Outcome, Fail
     let mut brokers = Brokers::new(access::of(client)?);
     let view = StoreView::read(&mut brokers, None)?;
     let bucket = Bucket::open(&view, &args.store)?;
+    if args.delete_orphans
+        && let Some(warning) =
+            view.warnings().iter().find(|warning| warning.contains("may not change the store"))
+    {
+        return Err(Failure::Refused(format!("--delete-orphans is not allowed: {warning}")));
+    }
     args.topics.iter().try_for_each(|topic| brokers.leaders(topic).map(drop))?;
     let all =
         View::read(&mut brokers.client)?.partitions.into_iter().filter(|partition| !partition.is_internal);
@@ -91,7 +94,7 @@ fn check_partition(
     let (cluster, directory) =
         (&bucket.cluster.cluster_id, Directory { topic_id: topic.id, partition: name.1 });
     let place = PartitionDirectory { bucket, cluster, directory, restored: Some(&restored) };
-    let (listing, log_start) = (place.list()?, KafkaOffset(state.log_start));
+    let (listing, log_start) = (place.list()?.0, KafkaOffset(state.log_start));
     let mut audit = Audit::of(&list, log_start, &listing, &mut |key, size| place.footer(key, size))?;
     // The directories of earlier clusters may have objects of a cluster that is still running.
     audit.orphans.retain(|key| place.cluster_of(key) == cluster);
@@ -121,8 +124,12 @@ fn check_partition(
             run.end.plus(-1)
         ));
     }
-    for row in audit.present.iter().filter(|_| args.read) {
-        if !is_intact(&place, row)? {
+    // An orphan is deleted only after the listed copy of its offsets has been verified.
+    let replaces_orphan = |row: &Row| {
+        args.delete_orphans && audit.orphans.iter().any(|key| key.from < row.next() && row.from < key.next)
+    };
+    for row in audit.present.iter().filter(|row| args.read || replaces_orphan(row)) {
+        if !place.is_intact(&row.key, row.object_bytes())? {
             finding.problems.push(describe(&row.key, "is corrupt"));
         }
     }
@@ -145,22 +152,6 @@ fn check_partition(
         }
     }
     Ok(finding)
-}
-
-/// Downloads an object, and returns whether all its checksums match.
-fn is_intact(place: &PartitionDirectory<'_>, row: &Row) -> Result<bool, Failure> {
-    let Some(footer) = place.footer(&row.key, row.object_bytes())? else { return Ok(false) };
-    for (first, blocks) in (0..).step_by(BLOCKS_PER_READ).zip(footer.blocks.chunks(BLOCKS_PER_READ)) {
-        let mut data =
-            place.bucket.read(&place.path(&row.key), footer.positions_of(first..first + blocks.len()))?;
-        if blocks
-            .iter()
-            .any(|block| block.verify(&data.split_to(data.len().min(block.bytes as usize))).is_err())
-        {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// Returns a note for each directory of the cluster that belongs to no topic.

@@ -5,12 +5,14 @@
 //! bucket.rs    blocking access to the store that the cluster names
 //! workers.rs   runs many small requests in parallel, with a progress bar
 //! check.rs     compares each partition's list with its directory
+//! take_over.rs lets a recovered cluster change the store again
 //! restore/     copies a lost cluster's metadata and offsets into an empty cluster
 //! ```
 
 mod bucket;
 mod check;
 pub(crate) mod restore;
+mod take_over;
 mod workers;
 
 use std::process::ExitCode;
@@ -22,6 +24,9 @@ use crate::config::cli::{StoreArgs, StoreCommand};
 /// Runs a `store` command.
 #[must_use]
 pub fn run(args: &StoreArgs) -> ExitCode {
-    let StoreCommand::Check(check) = &args.command;
-    tell(args.client.json, check::run(&args.client, check))
+    let outcome = match &args.command {
+        StoreCommand::Check(check) => check::run(&args.client, check),
+        StoreCommand::TakeOver => take_over::run(&args.client),
+    };
+    tell(args.client.json, outcome)
 }

@@ -3,13 +3,13 @@
 //! Without keys, `object_store` would query the cloud's metadata service. The keys are therefore required
 //! unless the credentials are set to `instance`.
 
-use std::collections::BTreeMap;
 use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_text::file::{self, Latin1};
-use object_store::aws::AmazonS3Builder;
+use chronik_wal::store_settings::check_endpoint;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
@@ -17,6 +17,7 @@ use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 
 use crate::bounded::BoundedConnector;
+use crate::keys::{Keys, S3_OPTIONS};
 use crate::operations::Client;
 use crate::{Cloud, Credentials, StoreSettings, StoreUrl};
 
@@ -31,57 +32,6 @@ pub struct OpenError {
     pub(crate) why: String,
 }
 
-/// The provider's variables, by name.
-struct Keys(BTreeMap<String, String>);
-
-impl Keys {
-    fn read(credentials: &Credentials) -> Result<Self, String> {
-        let Credentials::File(path) = credentials else {
-            let all = std::env::vars_os();
-            return Ok(Self(
-                all.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
-                    .collect(),
-            ));
-        };
-        // The path is not shown if it cannot be read, because it may be a key that was put here by mistake.
-        let text = file::read(path, Latin1::InComments).map_err(|error| {
-            format!("store.credentials is neither environment nor instance, nor a readable file: {error}")
-        })?;
-        Ok(Self::parse(&text))
-    }
-
-    /// Parses lines of `NAME=value`, as in an environment file or a profile of AWS's credentials file. The
-    /// first value of a name counts, without a comment that follows it.
-    fn parse(text: &str) -> Self {
-        let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
-        let clean = |(name, value): (&str, &str)| {
-            let value = [" #", " ;"].iter().fold(value, |rest, mark| rest.split(mark).next().unwrap_or(rest));
-            (name.trim().to_ascii_uppercase(), value.trim().trim_matches(['"', '\'']).to_owned())
-        };
-        Self(pairs.rev().map(clean).collect())
-    }
-
-    fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
-    }
-
-    fn require(&self, name: &str) -> Result<&str, String> {
-        let value = self
-            .get(name)
-            .ok_or_else(|| format!("{name} is not set in the place that store.credentials names"))?;
-        // The value goes into an HTTP header, and the library panics on other characters.
-        let is_text = value.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-        is_text.then_some(value).ok_or_else(|| format!("{name} contains a control character or is not ASCII"))
-    }
-
-    /// Returns the values that must never appear in an error.
-    fn secrets(&self) -> Vec<String> {
-        let names =
-            ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AZURE_STORAGE_ACCOUNT_KEY"];
-        names.into_iter().filter_map(|name| self.get(name)).map(str::to_owned).collect()
-    }
-}
-
 pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
     let (cloud, bucket, prefix) = match &settings.url {
         StoreUrl::Bucket { cloud, bucket, prefix } => (*cloud, bucket, prefix),
@@ -93,12 +43,35 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
     };
     let credentials = settings.credentials.as_ref().ok_or("store.credentials is not set")?;
     let keys = Keys::read(credentials)?;
-    let target = Target { settings, bucket, keys: &keys, uses_role: *credentials == Credentials::Instance };
-    let store = match cloud {
-        Cloud::S3 => target.s3(),
-        Cloud::Google => target.google(),
-        Cloud::Azure => target.azure(),
+    let endpoint = match (&settings.endpoint, cloud) {
+        (None, Cloud::S3) => keys.first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?,
+        (endpoint, _) => endpoint.as_deref(),
     };
+    endpoint
+        .map(check_endpoint)
+        .transpose()
+        .map_err(|why| format!("the endpoint (store.endpoint or AWS_ENDPOINT_URL) {why}"))?;
+    let build = |uses_system_certificates| {
+        let target = Target {
+            settings,
+            endpoint,
+            bucket,
+            keys: &keys,
+            uses_role: *credentials == Credentials::Instance,
+            uses_system_certificates,
+        };
+        match cloud {
+            Cloud::S3 => target.s3(),
+            Cloud::Google => target.google(),
+            Cloud::Azure => target.azure(),
+        }
+    };
+    // The HTTP client cannot be built on a system without CA certificates, even if it needs none of them.
+    let store = build(true).or_else(|_| {
+let store = build(false)?;
+let needs_none = settings.ca_file.is_some() || endpoint.is_some_and(|url| url.starts_with("http://"));
+needs_none.then_some(store).ok_or_else(|| "this system has no CA certificates; install the package ca-certificates, or set store.ca_file".to_owned())
+});
     Ok(Client::new(store?, Path::from(prefix.as_str()), None, keys.secrets()))
 }
 
@@ -107,6 +80,8 @@ struct Target<'a> {
     bucket: &'a str,
     keys: &'a Keys,
     uses_role: bool,
+    endpoint: Option<&'a str>,
+    uses_system_certificates: bool,
 }
 
 /// The callers repeat failed requests themselves.
@@ -118,6 +93,17 @@ fn built(store: object_store::Result<impl ObjectStore>) -> Result<Arc<dyn Object
     Ok(Arc::new(store.map_err(|error| error.to_string())?))
 }
 
+/// Returns the endpoint with the bucket in its host name.
+fn virtual_host(endpoint: &str, bucket: &str) -> Result<String, String> {
+    let (scheme, rest) = endpoint.trim_end_matches('/').split_once("://").unwrap_or_default();
+    let host = rest.split([':', '/']).next().unwrap_or_default();
+    if host.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok() {
+        return Err("AWS_VIRTUAL_HOSTED_STYLE_REQUEST needs an endpoint with a host name, not an IP address"
+            .to_owned());
+    }
+    Ok(format!("{scheme}://{bucket}.{}", rest.strip_prefix(&format!("{bucket}.")).unwrap_or(rest)))
+}
+
 fn certificates(path: &FilePath) -> Result<Vec<Certificate>, String> {
     let fail = |why: String| format!("store.ca_file {}: {why}", path.display());
     let text = file::read(path, Latin1::InComments).map_err(|error| fail(error.to_string()))?;
@@ -127,11 +113,11 @@ fn certificates(path: &FilePath) -> Result<Vec<Certificate>, String> {
 
 impl Target<'_> {
     fn options(&self) -> Result<ClientOptions, String> {
-        let is_plain =
-            self.settings.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
+        let is_plain = self.endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
         // `Store` sets each request's timeout, which depends on its size.
         let options = ClientOptions::new()
             .with_allow_http(is_plain)
+            .with_no_system_certificates(!self.uses_system_certificates)
             .with_timeout_disabled()
             .with_connect_timeout(CONNECT_TIMEOUT);
         let extra = self.settings.ca_file.as_deref().map(certificates).transpose()?.unwrap_or_default();
@@ -148,10 +134,31 @@ impl Target<'_> {
         if self.keys.get("AWS_SESSION_TOKEN").is_some() {
             builder = builder.with_token(self.keys.require("AWS_SESSION_TOKEN")?);
         }
-        if let Some(region) = self.settings.region.as_deref().or(self.keys.get("AWS_REGION")) {
+        if let Some(region) =
+            self.settings.region.as_deref().or(self.keys.first(&["AWS_REGION", "AWS_DEFAULT_REGION"])?)
+        {
             builder = builder.with_region(region);
         }
-        builder = self.settings.endpoint.iter().fold(builder, AmazonS3Builder::with_endpoint);
+        // A key id alone would be ignored, and the objects would not be encrypted with it.
+        if self.keys.get("AWS_SSE_KMS_KEY_ID").is_some() {
+            builder = builder.with_sse_kms_encryption(self.keys.require("AWS_SSE_KMS_KEY_ID")?);
+        }
+        for name in S3_OPTIONS.into_iter().filter(|name| self.keys.get(name).is_some()) {
+            let key = name.to_ascii_lowercase().parse().map_err(|error| format!("{name}: {error}"))?;
+            builder = builder.with_config(key, self.keys.require(name)?);
+        }
+        let is_virtual_hosted =
+            match self.keys.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").map(str::to_ascii_lowercase).as_deref() {
+                Some("true" | "1" | "yes" | "y" | "on") => true,
+                None | Some("false" | "0" | "no" | "n" | "off") => false,
+                Some(_) => return Err("AWS_VIRTUAL_HOSTED_STYLE_REQUEST must be true or false".to_owned()),
+            };
+        builder = builder.with_virtual_hosted_style_request(is_virtual_hosted);
+        if let Some(endpoint) = self.endpoint {
+            let endpoint =
+                if is_virtual_hosted { virtual_host(endpoint, self.bucket)? } else { endpoint.to_owned() };
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+        }
         let builder = builder.with_bucket_name(self.bucket).with_client_options(self.options()?);
         built(builder.with_retry(no_retries()).with_http_connector(BoundedConnector).build())
     }

@@ -4,9 +4,9 @@
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use chronik_wal::tiered::{Selection, Selector, StoreError, StoreRequest, StoreResponse};
+use chronik_wal::tiered::{Selection, Selector, StoreError, StoreRequest, StoreResponse, layout};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutPayload};
@@ -18,6 +18,42 @@ const DELETIONS_MAX: usize = 1_000;
 /// Maximum length of an error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 400;
 
+const THROTTLED: &str = "the store is overloaded or limits the request rate: ";
+
+/// Texts in an error, and what to do about them.
+const REMEDIES: [(&[&str], &str); 6] = [
+    (
+        &["SlowDown", "ServerBusy", "429 Too Many", "500 Internal", "502 Bad", "503 Service", "504 Gateway"],
+        THROTTLED,
+    ),
+    (
+        &["CaUsedAsEndEntity"],
+        "the store's certificate is a CA certificate; give the server one with basicConstraints=CA:FALSE, and put that or its issuer in store.ca_file: ",
+    ),
+    (
+        &["UnknownIssuer"],
+        "the store's certificate is not trusted; put the certificate of its CA in store.ca_file: ",
+    ),
+    (
+        &["not valid for name", "NotValidForName"],
+        "the store's certificate does not have the host of store.endpoint among its subject alternative names: ",
+    ),
+    (
+        &["Object Lock", "Content-MD5", "x-amz-checksum-"],
+        "the bucket needs checksums, as with Object Lock; set AWS_CHECKSUM_ALGORITHM=sha256: ",
+    ),
+    (
+        &["NotImplemented", "501 Not"],
+        "the server lacks an operation; if it is DeleteObjects, set AWS_DISABLE_BULK_DELETE=true: ",
+    ),
+];
+
+/// Returns whether the store has rejected a request only for now, so that it should be repeated later.
+#[must_use]
+pub fn is_throttled(error: &StoreError) -> bool {
+    matches!(error, StoreError::Failed(why) if why.starts_with(THROTTLED))
+}
+
 /// A connection to a store.
 pub(crate) struct Client {
     store: Arc<dyn ObjectStore>,
@@ -25,6 +61,8 @@ pub(crate) struct Client {
     /// The store's path if it is a directory, and whether it has been created.
     directory: Option<(PathBuf, OnceCell<()>)>,
     secrets: Vec<String>,
+    /// The id of the cluster on whose behalf objects are deleted.
+    pub(crate) cluster: OnceLock<String>,
 }
 
 impl Client {
@@ -34,7 +72,13 @@ impl Client {
         directory: Option<PathBuf>,
         secrets: Vec<String>,
     ) -> Self {
-        Self { store, prefix, directory: directory.map(|path| (path, OnceCell::new())), secrets }
+        Self {
+            store,
+            prefix,
+            directory: directory.map(|path| (path, OnceCell::new())),
+            secrets,
+            cluster: OnceLock::new(),
+        }
     }
 
     fn path(&self, relative: &str) -> Path {
@@ -121,6 +165,19 @@ impl Client {
     }
 
     async fn delete(&self, paths: Vec<Path>) -> Result<(), Error> {
+        // The caller has checked this too, but a sweep may have waited and listed for minutes since.
+        if let Some(cluster) = self.cluster.get().filter(|_| !paths.is_empty()) {
+            match self.store.head(&self.path(&format!("{cluster}/{}", layout::TAKEN_OVER))).await {
+                Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(error),
+                Ok(_) => {
+                    return Err(Error::Generic {
+                        store: "ownership",
+                        source: "a restored cluster has taken the objects over".into(),
+                    });
+                }
+            }
+        }
         let mut results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
         while let Some(result) = results.next().await {
             match result {
@@ -150,7 +207,10 @@ impl Client {
             _ if text.contains("NoSuchBucket") || matches!(error, Error::NotFound { .. }) => {
                 "the bucket does not exist; create it, or check store.url: "
             }
-            _ => "",
+            _ => REMEDIES
+                .iter()
+                .find(|(signs, _)| signs.iter().any(|sign| text.contains(sign)))
+                .map_or("", |(_, remedy)| remedy),
         };
         let text =
             self.secrets.iter().fold(without_xml(&text), |text, secret| text.replace(secret, "[hidden]"));

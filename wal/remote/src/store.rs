@@ -3,8 +3,9 @@
 //! Reads and writes have separate queues, so that a backlog of uploads cannot delay consumers. The callers
 //! bound the number of waiting requests, by their memory budgets.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
 use tokio::runtime::{Builder, Runtime};
@@ -13,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::StoreSettings;
 use crate::connect::{OpenError, connect};
-use crate::operations::Client;
+use crate::operations::{Client, is_throttled};
 
 const READS_MAX: usize = 64;
 const WRITES_MAX: usize = 16;
@@ -33,6 +34,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Time for which a failed request keeps its place. This limits the request rate while a store rejects them.
 const FAILURE_PAUSE: Duration = Duration::from_millis(200);
+/// While the store is overloaded, the pause grows with the time for which it has been, up to this limit.
+const THROTTLED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Interval at which a result is offered again to a caller whose mailbox is full.
 const DELIVERY_PAUSE: Duration = Duration::from_millis(1);
@@ -41,6 +44,8 @@ struct Shared {
     client: Client,
     reads: Semaphore,
     writes: Semaphore,
+    /// The start of the current run of throttled requests.
+    throttled_since: Mutex<Option<Instant>>,
 }
 
 /// An open store. Dropping it abandons the requests in flight.
@@ -66,7 +71,12 @@ impl Store {
             .thread_name("store")
             .enable_all();
         let runtime = builder.build().map_err(|error| fail(error.to_string()))?;
-        let shared = Shared { client, reads: Semaphore::new(READS_MAX), writes: Semaphore::new(WRITES_MAX) };
+        let shared = Shared {
+            client,
+            reads: Semaphore::new(READS_MAX),
+            writes: Semaphore::new(WRITES_MAX),
+            throttled_since: Mutex::new(None),
+        };
         Ok(Self { shared: Arc::new(shared), url, runtime: Some(runtime) })
     }
 
@@ -74,6 +84,11 @@ impl Store {
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Makes every later deletion fail once a restored cluster has taken this cluster over.
+    pub fn set_cluster(&self, id: &str) {
+        self.shared.client.cluster.get_or_init(|| id.to_owned());
     }
 
     fn runtime(&self) -> &Runtime {
@@ -111,7 +126,7 @@ impl Store {
     /// # Errors
     /// If the request fails or times out.
     pub fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
-        self.runtime().block_on(within(LIST_TIMEOUT, self.shared.client.list(directory)))
+        self.runtime().block_on(self.shared.with_backoff(LIST_TIMEOUT, self.shared.client.list(directory)))
     }
 
     /// Returns the names of the directories in `directory`. Blocks.
@@ -119,7 +134,8 @@ impl Store {
     /// # Errors
     /// If the request fails or times out.
     pub fn directories(&self, directory: &str) -> Result<Vec<String>, StoreError> {
-        self.runtime().block_on(within(REQUEST_TIMEOUT, self.shared.client.directories(directory)))
+        self.runtime()
+            .block_on(self.shared.with_backoff(REQUEST_TIMEOUT, self.shared.client.directories(directory)))
     }
 }
 
@@ -145,9 +161,25 @@ impl Shared {
         // Clients wait for reads, so those must fail in time even while all places are taken.
         let wait = if std::ptr::eq(queue, &self.reads) { REQUEST_TIMEOUT } else { LIST_TIMEOUT };
         let _place = within(wait, async { Ok(queue.acquire().await) }).await?;
-        let result = within(limit, Box::pin(self.client.execute(request))).await;
+        self.with_backoff(limit, Box::pin(self.client.execute(request))).await
+    }
+
+    /// Runs a request, and delays its result if it has failed.
+    async fn with_backoff<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let result = within(limit, work).await;
+        let throttled_for = {
+            let mut since = self.throttled_since.lock().unwrap_or_else(PoisonError::into_inner);
+            *since = result.as_ref().is_err_and(is_throttled).then(|| since.unwrap_or_else(Instant::now));
+            since.map_or(Duration::ZERO, |since| since.elapsed())
+        };
         if matches!(result, Err(StoreError::Failed(_))) {
-            sleep(FAILURE_PAUSE).await;
+            // Jitter keeps the nodes from retrying in step.
+            let percent = 50 + (RandomState::new().hash_one(()) % 51) as u32;
+            sleep(FAILURE_PAUSE + throttled_for.min(THROTTLED_PAUSE_MAX) * percent / 100).await;
         }
         result
     }

@@ -11,6 +11,7 @@ use super::PartitionLog;
 use super::append_job::snapshot_path;
 use super::jobs::{DropJob, FileJob, Work};
 use super::names::SegmentFiles;
+use super::segment::SegmentSummary;
 use super::write::Pending;
 use crate::entry::LogStart;
 use crate::placing::PlacedBehind;
@@ -32,6 +33,35 @@ impl PartitionLog {
         wall_ms: i64,
         high_watermark: KafkaOffset,
     ) -> Option<KafkaOffset> {
+        self.expired_end(retention_bytes, high_watermark, |shape| {
+            retention_ms >= 0 && wall_ms.saturating_sub(shape.retention_timestamp()) > retention_ms
+        })
+    }
+
+    /// Like [`Self::retention_candidate`], for segments that are uploaded up to `tiered_end`. If a segment has a timestamp
+    /// in the future, its age counts from its last append instead, as in Kafka.
+    #[must_use]
+    pub fn local_retention_candidate(
+        &self,
+        retention_bytes: i64,
+        retention_ms: i64,
+        wall_ms: i64,
+        tiered_end: KafkaOffset,
+    ) -> Option<KafkaOffset> {
+        self.expired_end(retention_bytes, tiered_end, |shape| {
+            let since_ms = Some(shape.retention_timestamp())
+                .filter(|timestamp| *timestamp <= wall_ms)
+                .unwrap_or(shape.appended_ms);
+            retention_ms >= 0 && wall_ms.saturating_sub(since_ms) > retention_ms
+        })
+    }
+
+    fn expired_end(
+        &self,
+        retention_bytes: i64,
+        high_watermark: KafkaOffset,
+        is_too_old: impl Fn(&SegmentSummary) -> bool,
+    ) -> Option<KafkaOffset> {
         let mut excess = match u64::try_from(retention_bytes) {
             Ok(retained) => self.bytes().saturating_sub(retained),
             Err(_) => 0,
@@ -39,10 +69,10 @@ impl PartitionLog {
         let mut candidate = None;
         for segment in &self.segments {
             let shape = &segment.shape;
-            let too_old =
-                retention_ms >= 0 && wall_ms.saturating_sub(shape.retention_timestamp()) > retention_ms;
+
             let too_much = shape.log_bytes <= excess;
-            if shape.log_bytes == 0 || shape.next_offset > high_watermark || !(too_old || too_much) {
+            if shape.log_bytes == 0 || shape.next_offset > high_watermark || !(is_too_old(shape) || too_much)
+            {
                 break;
             }
             excess = excess.saturating_sub(shape.log_bytes);

@@ -4,8 +4,10 @@
 //! backup: level u8 = 1 │ Unix time in ms i64 │ count u32 │ parts │ CRC-32C u32
 //! part:   bytes u32 │ data
 //! ```
-//! A metadata backup has one part, the metadata image. A backup of offsets has two parts for each offset: the
-//! key and the value of its record in `__consumer_offsets`.
+//! The first part of a metadata backup is the metadata image. An optional second part has the defaults that decide
+//! when records expire, as lines of `config=value`. A backup of offsets has two parts for each offset: the key
+//! and the value of its record in `__consumer_offsets`. An optional last part has one byte for each offset, which is 1
+//! if it was committed in a transaction. Older releases ignore the optional parts.
 
 use bytes::{Buf, BufMut, Bytes};
 

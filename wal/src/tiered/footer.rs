@@ -129,7 +129,7 @@ impl Footer {
         begun.filter(|aborted| aborted.last_offset >= offsets.start).copied().collect()
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = vec![LEVEL];
         self.row.encode(&mut out);
         out.put_i64_le(self.log_start.0);

@@ -11,6 +11,7 @@ use std::fmt;
 
 use bytes::{Buf, BufMut};
 
+use super::history::History;
 use super::wire::{FormatError, get_offset, require};
 use crate::planted::{Bug, is_planted};
 use crate::types::{KafkaOffset, Term};
@@ -126,7 +127,8 @@ impl Garbage {
     /// Returns whether the object with this name may be deleted. An unknown name is never garbage.
     #[must_use]
     pub fn includes(&self, name: &str) -> bool {
-        if let Some(offset) = parse_start_marker(name) {
+        if let Some(offset) = parse_start_marker(name).or(History::parse(name).map(|marker| marker.log_start))
+        {
             return offset < self.log_start;
         }
         ObjectKey::parse(name).is_some_and(|key| {

@@ -10,6 +10,7 @@
 use bytes::{Buf, BufMut};
 
 use super::entry::{TieredChange, TieredEntry};
+use super::footer::Footer;
 use super::key::ObjectId;
 use super::row::Row;
 use super::wire::{FormatError, get_offset, get_size, put_all, require};
@@ -58,6 +59,19 @@ impl ObjectList {
     #[must_use]
     pub fn replaces_cleared(&self) -> bool {
         self.end >= self.cleared_end
+    }
+
+    /// Returns the highest tiered end, including those of lists that were cleared.
+    pub(super) fn highest_end(&self) -> KafkaOffset {
+        self.end.max(self.cleared_end)
+    }
+
+    /// Returns the rows of the list that ends with this object.
+    #[must_use]
+    pub fn rows_up_to(footer: &Footer, run_length: u8) -> Vec<Row> {
+        let mut list = Self { rows: footer.earlier.clone(), ..Self::default() };
+        list.push(footer.row, run_length.max(2).into());
+        list.rows
     }
 
     /// Returns the bytes of batches in all rows, including a first row's objects below the log start.

@@ -18,13 +18,14 @@
 //! 8. `listing`: the contents of a partition's directory. `audit` compares them with the list, and `restore`
 //!    finds the records that a lost cluster has left there.
 //! 9. `replay`: the batches with which a restored compacted partition is filled.
+//! 10. `history`: which objects a cluster has abandoned by going back to a backup. `rebuild`: replaces a lost object.
 //!
 //! All numbers are little-endian.
 //!
 //! # Invariants
 //! - A retained record is deleted from disk only after the entry for its object is committed. An object is
 //!   deleted only when no current or future leader can need it (core/docs/safety.md, rule 35).
-//! - A key is only ever written with the same bytes, so no conditional PUT is needed.
+//! - A key is only ever written with the same batches and size, so no conditional PUT is needed.
 //! - Every count is checked against the remaining bytes before anything is allocated.
 
 mod audit;
@@ -32,10 +33,12 @@ mod backup;
 mod checkpoint;
 mod entry;
 mod footer;
+mod history;
 mod key;
 pub mod layout;
 mod list;
 mod listing;
+mod rebuild;
 mod replay;
 mod restore;
 mod row;
@@ -49,6 +52,7 @@ pub use backup::Backup;
 pub use checkpoint::Checkpoint;
 pub use entry::{TieredChange, TieredEntry};
 pub use footer::{Block, Footer, ObjectBuilder};
+pub use history::{History, backup_order};
 pub use key::{Directory, Garbage, ObjectId, ObjectKey};
 pub use list::ObjectList;
 pub use listing::{Listing, ReadFooter};

@@ -14,7 +14,7 @@ use super::footer::Footer;
 use super::key::ObjectKey;
 use super::list::ObjectList;
 use super::listing::{Listing, ReadFooter};
-use super::row::Row;
+
 use crate::planted::{Bug, is_planted};
 use crate::types::KafkaOffset;
 
@@ -63,8 +63,7 @@ impl RestorePoint {
     }
 
     fn ending_with(listing: &Listing, footer: &Footer, is_compacted: bool) -> Self {
-        let level = footer.earlier.iter().map(|row| row.level.saturating_add(1)).max().unwrap_or(0);
-        let row = footer.earlier.iter().rfold(Row { level, ..footer.row }, Row::merged_with);
+        let row = footer.row.with_earlier(&footer.earlier);
         let mut log_start = listing.start.max(footer.log_start).max(row.from);
         let (mut missing, mut covered, mut bytes) = (Vec::new(), log_start, 0);
         for (key, size) in

@@ -49,6 +49,12 @@ impl Row {
         rows.get(rows.partition_point(|row| row.next() <= offset)).filter(|row| row.from <= offset).copied()
     }
 
+    /// Returns one run of this row and the rows before it.
+    pub(super) fn with_earlier(self, earlier: &[Self]) -> Self {
+        let level = earlier.iter().map(|row| row.level.saturating_add(1)).fold(self.level, u8::max);
+        earlier.iter().rfold(Self { level, ..self }, Self::merged_with)
+    }
+
     /// Returns this row extended by the row before it.
     pub(super) fn merged_with(self, earlier: &Self) -> Self {
         Self {

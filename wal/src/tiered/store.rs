@@ -8,7 +8,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::history::backup_order;
 use super::key::Garbage;
+use super::layout::parse_backup;
 
 /// An operation on the store. Paths are relative to the store's URL.
 #[derive(Clone, Debug)]
@@ -47,7 +49,7 @@ impl StoreRequest {
 pub enum Selection {
     /// The garbage of a partition.
     Garbage(Garbage),
-    /// All objects except this number of those whose names sort last.
+    /// All objects except this number of the newest backups. Other names count as older, in their own order.
     AllButLast(usize),
 }
 
@@ -71,7 +73,11 @@ impl Selector {
             Selection::Garbage(garbage) => garbage.includes(name).then(|| name.to_owned()),
             Selection::AllButLast(count) => {
                 self.kept.insert(name.to_owned());
-                if self.kept.len() > count { self.kept.pop_first() } else { None }
+                let ids = || self.kept.iter().filter_map(|name| parse_backup(name));
+                let oldest =
+                    self.kept.iter().min_by_key(|name| parse_backup(name).map(|id| backup_order(id, ids())));
+                let oldest = oldest.filter(|_| self.kept.len() > count)?.clone();
+                self.kept.take(&oldest)
             }
         }
     }

@@ -355,15 +355,32 @@ impl ClientRequests {
         self.finish_delete(context, request, false);
     }
 
+    /// Responds to the DeleteRecords requests whose log start has reached the object store.
+    pub(crate) fn finish_deletes(&mut self, context: &mut ShardContext) {
+        for request in self.deletes.keys().copied().collect::<Vec<_>>() {
+            self.finish_delete(context, request, false);
+        }
+    }
+
     pub(crate) fn finish_delete(&mut self, context: &mut ShardContext, request: u64, time_is_up: bool) {
         let Some(pending) = self.deletes.get(&request) else { return };
-        if !time_is_up && pending.outcomes.iter().any(Option::is_none) {
+        // A deletion is acknowledged only once a restore would not undo it.
+        let outcome = |(outcome, group): (&Option<Result<_, _>>, &RaftGroupId)| match *outcome {
+            Some(Ok(log_start)) if context.awaits_marker(*group, log_start) => context
+                .led(*group)
+                .err()
+                .or((!context.serves()).then_some(ErrorCode::NotLeaderOrFollower))
+                .map(Err),
+            outcome => outcome,
+        };
+        let outcomes: Vec<_> = pending.outcomes.iter().zip(&pending.groups).map(outcome).collect();
+        if !time_is_up && outcomes.iter().any(Option::is_none) {
             return;
         }
         let Some(pending) = self.deletes.remove(&request) else { return };
         context.timers.remove(&(pending.deadline_ms, Timer::Delete(request)));
         let decide = |outcome: Option<_>| outcome.unwrap_or(Err(ErrorCode::RequestTimedOut));
-        let outcomes = pending.outcomes.into_iter().map(decide).collect();
+        let outcomes = outcomes.into_iter().map(decide).collect();
         context.reply(pending.call, Reply::Deleted(outcomes));
     }
 

@@ -162,7 +162,13 @@ impl Coordinators<GroupCoordinator> {
     pub(crate) fn offset_records(&self, partition: RaftGroupId) -> Option<Vec<Bytes>> {
         let host = self.hosts.get(&partition).filter(|host| host.coordinator.is_active())?;
         let records = host.coordinator.committed_offset_records();
-        Some(records.flat_map(|record| [record.key, record.value.unwrap_or_default()]).collect())
+        let flags = host.coordinator.transactional_offsets().map(u8::from).collect();
+        Some(
+            records
+                .flat_map(|record| [record.key, record.value.unwrap_or_default()])
+                .chain([flags])
+                .collect(),
+        )
     }
 
     /// Applies changed broker configs.

@@ -175,6 +175,7 @@ impl Shard {
         if recovered.has_lost_cache {
             shard.warn_of_lost_cache();
         }
+        shard.tiering.opened(&shard.context);
         shard.context.set_timer(0, Timer::Periodic);
         shard.context.set_timer(0, Timer::Balance);
         Ok(shard)

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_wal::producer_state::AbortedTransaction;
 use chronik_wal::tiered::{Footer, FormatError, ObjectKey, Row, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::RaftGroupId;
 
@@ -109,7 +110,7 @@ impl ShardContext {
                             // A slice would keep the whole response in memory until its last block is
                             // evicted.
                             let data = if is_single { data } else { Bytes::copy_from_slice(&data) };
-                            let aborted = footer.aborted_in(&footer.offsets_of(number));
+                            let aborted = self.aborted_in(group, &footer, number);
                             match block.verify(&data) {
                                 Ok(()) => {
                                     Content::Block(Arc::new(CachedBlock { data, aborted, is_read_ahead }))
@@ -122,6 +123,30 @@ impl ShardContext {
                 }
             }
         }
+    }
+
+    /// Returns the aborted transactions that overlap a block, including those that a restore has cut.
+    fn aborted_in(&self, group: RaftGroupId, footer: &Footer, block: usize) -> Vec<AbortedTransaction> {
+        let offsets = footer.offsets_of(block);
+        let mut aborted = footer.aborted_in(&offsets);
+        let name = self.partitions.get(&group).map(|partition| &partition.name);
+        let start = name.and_then(|name| {
+            self.snapshot
+                .store
+                .restored
+                .get(&name.topic_id)?
+                .partitions
+                .get(usize::try_from(name.index).ok()?)
+        });
+        for &(producer_id, first_offset, last_offset) in
+            start.iter().flat_map(|start| start.cut_transactions())
+        {
+            if first_offset < offsets.end && offsets.start < last_offset {
+                aborted.push(AbortedTransaction { producer_id, first_offset, last_offset });
+            }
+        }
+        aborted.sort_by_key(|aborted| aborted.first_offset);
+        aborted
     }
 
     /// Returns the bytes of a GET, or else whether clients must get an error.

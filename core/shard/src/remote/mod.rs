@@ -13,6 +13,7 @@
 //! a shutdown never waits for them.
 
 mod cache;
+pub(crate) mod deletions;
 mod loads;
 mod reading;
 
@@ -22,8 +23,8 @@ use std::sync::Arc;
 
 use chronik_core_config::broker::BrokerConfig;
 use chronik_text::rate_limit::LogRateLimit;
-use chronik_wal::tiered::{ObjectKey, StoreError, StoreRequest, StoreResponse};
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::tiered::{ObjectId, ObjectKey, ObjectList, StoreError, StoreRequest, StoreResponse};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use self::cache::Cache;
 use self::loads::Load;
@@ -133,6 +134,11 @@ pub(crate) struct Remote {
     /// The times of the first and the last failure since a load last succeeded.
     failing_ms: Option<(u64, u64)>,
     warnings: LogRateLimit,
+    pub(crate) ownership: deletions::Ownership,
+    /// The log start that the store has recorded, for each partition that this shard leads.
+    pub(crate) marked_starts: BTreeMap<RaftGroupId, KafkaOffset>,
+    /// Number of object ids that this shard has used.
+    object_count: u64,
 }
 
 impl Remote {
@@ -149,11 +155,18 @@ impl Remote {
         let Pending { owner, operation, put_bytes, .. } = self.requests.remove(&id)?;
         self.counters.requests[operation] += 1;
         match result {
+            Ok(_) if matches!(owner, StoreOwner::Task(_, Task::Identity(_))) => {}
             Ok(StoreResponse::Data(data)) => self.counters.loaded_bytes += data.len() as u64,
             Ok(_) => self.counters.uploaded_bytes += put_bytes,
             // This is the expected answer.
             Err(StoreError::NotFound)
-                if matches!(owner, StoreOwner::Task(_, Task::Identity(Step::FindTakeOver))) => {}
+                if matches!(
+                    owner,
+                    StoreOwner::Task(
+                        _,
+                        Task::Identity(Step::FindTakeOver | Step::ReadClaim | Step::ReadRestore)
+                    )
+                ) => {}
             Err(_) => self.counters.errors[operation] += 1,
         }
         Some(owner)
@@ -198,6 +211,37 @@ impl ShardContext {
             && partition.is_compacted()
             && !partition.config.tiering.is_copy_disabled
             && !partition.depends_on_store()
+    }
+
+    /// Returns whether a partition's new records go to the store.
+    pub(crate) fn uploads(&self, partition: &Partition) -> bool {
+        let tiering = &partition.config.tiering;
+        (tiering.is_enabled && !tiering.is_copy_disabled) || self.backs_up(partition)
+    }
+
+    /// Returns whether a restore could bring back records of a partition.
+    pub(crate) fn is_in_store(&self, partition: &Partition) -> bool {
+        self.limits.tiering.is_some()
+            && (self.uploads(partition) || partition.objects().is_some_and(ObjectList::is_in_use))
+    }
+
+    /// Returns whether a restore could still bring back records below `log_start`.
+    pub(crate) fn awaits_marker(&self, group: RaftGroupId, log_start: KafkaOffset) -> bool {
+        self.partitions.get(&group).is_some_and(|partition| self.is_in_store(partition))
+            && !self.remote.ownership.is_lost
+            && self.remote.marked_starts.get(&group).copied().unwrap_or_default() < log_start
+    }
+
+    /// Returns the generation of a partition's next object. It is never below that of an earlier object.
+    pub(crate) fn generation_of(&self, group: RaftGroupId) -> u64 {
+        let list = self.partitions.get(&group).and_then(Partition::objects);
+        list.map_or(0, |list| list.last().generation()).max(self.remote.ownership.generation)
+    }
+
+    /// Returns an id that is above all that this shard has used in `term`.
+    pub(crate) fn next_object_id(&mut self, group: RaftGroupId, term: Term) -> ObjectId {
+        self.remote.object_count += 1;
+        ObjectId::in_generation(term, self.generation_of(group), self.remote.object_count)
     }
 
     /// Returns whether a rate limit lets more bytes pass now. Otherwise sets a timer for when it will.

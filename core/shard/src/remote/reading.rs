@@ -63,7 +63,7 @@ impl ShardContext {
     }
 
     /// Returns the footer of a row's newest object.
-    fn footer_of(&mut self, group: RaftGroupId, row: &Row) -> Result<Arc<Footer>, Unavailable> {
+    pub(crate) fn footer_of(&mut self, group: RaftGroupId, row: &Row) -> Result<Arc<Footer>, Unavailable> {
         let key = self.cache_key(group, Kind::Footer, row.next())?;
         match self.remote.cache.get(&key) {
             Some(Content::Footer(footer)) => Ok(footer.clone()),

@@ -51,7 +51,8 @@ impl MemoryStore {
         match request {
             StoreRequest::Head(path) => return Ok(StoreResponse::Size(object(&path)?.len() as u64)),
             StoreRequest::Get(path, range) => {
-                let data = object(&path)?.slice(range.start as usize..range.end as usize);
+                let object = object(&path)?;
+                let data = object.slice(range.start as usize..object.len().min(range.end as usize));
                 self.loaded_bytes += data.len();
                 return Ok(StoreResponse::Data(data));
             }

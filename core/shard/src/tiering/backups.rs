@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use chronik_core_config::tiering::expiry_defaults;
 use chronik_core_metadata::names::CONSUMER_OFFSETS;
-use chronik_wal::tiered::{Backup, ObjectId, Selection, StoreError, StoreRequest, layout};
+use chronik_wal::tiered::{Backup, StoreError, StoreRequest, StoreResponse, layout};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
-use super::{Task, Tiering};
+use super::{Task, Tiering, scrub};
 use crate::context::ShardContext;
 use crate::remote::StoreOwner;
+use crate::remote::deletions::Reason;
 
 /// Number of backups that are kept of each log.
 const KEPT: usize = 3;
@@ -34,8 +36,13 @@ const IN_FLIGHT_MAX: usize = 8;
 #[derive(Debug, Default)]
 struct Log {
     term: Term,
-    /// The high watermark of the newest stored backup.
-    stored: KafkaOffset,
+    /// The high watermark of the newest stored backup. Even an empty log needs one, which supersedes those of an
+    /// abandoned history.
+    stored: Option<KafkaOffset>,
+    /// The generation, path and size of the newest backup, and when to check that it still exists.
+    generation: u64,
+    object: (String, u64),
+    find_at_ms: u64,
     next_at_ms: u64,
     is_sending: bool,
     behind_since_ms: Option<u64>,
@@ -46,6 +53,27 @@ struct Log {
 pub(super) struct Backups(BTreeMap<RaftGroupId, Log>);
 
 impl Backups {
+    /// Checks, from time to time, that the newest backups still exist.
+    pub(super) fn find_lost(&mut self, context: &mut ShardContext) {
+        for (group, log) in &mut self.0 {
+            if log.stored > Some(KafkaOffset(0)) && !log.is_sending && log.find_at_ms <= context.now.mono_ms {
+                log.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
+                context.ask_store(
+                    StoreOwner::Task(*group, Task::FindBackup),
+                    StoreRequest::Head(log.object.0.clone()),
+                );
+            }
+        }
+    }
+
+    /// Handles the result of that check. If the backup is lost, makes a new one due and returns true.
+    pub(super) fn is_lost(&mut self, group: RaftGroupId, result: &Result<StoreResponse, StoreError>) -> bool {
+        let Some(log) = self.0.get_mut(&group) else { return false };
+        let is_lost = matches!(result, Err(StoreError::NotFound))
+            || matches!(result, Ok(StoreResponse::Size(bytes)) if *bytes != log.object.1);
+        log.stored.take_if(|_| is_lost).is_some()
+    }
+
     /// Returns the earliest time since which a log has had changes without a backup.
     pub(super) fn behind_since_ms(&self) -> Option<u64> {
         self.0.values().filter_map(|log| log.behind_since_ms).min()
@@ -71,39 +99,49 @@ impl Tiering {
         for group in [RaftGroupId::METADATA].into_iter().chain(offsets.map(|partition| partition.group)) {
             let Ok((partition, term)) = context.led(group) else { continue };
             let log = logs.entry(group).or_insert_with(|| Log { term, ..Log::default() });
-            if partition.high_watermark > log.stored && context.snapshot.tiering_level > 0 {
+            let is_behind = Some(partition.high_watermark) > log.stored
+                || log.generation != context.remote.ownership.generation;
+            if is_behind && context.snapshot.tiering_level > 0 {
                 log.behind_since_ms.get_or_insert(now_ms);
                 due.extend((!log.is_sending && log.next_at_ms <= now_ms).then_some(group));
             }
         }
-        due.sort_by_key(|group| (*group != RaftGroupId::METADATA, logs[group].next_at_ms));
+        let is_empty = |group: &RaftGroupId| context.partitions[group].high_watermark == KafkaOffset(0);
+        due.sort_by_key(|group| (*group != RaftGroupId::METADATA, is_empty(group), logs[group].next_at_ms));
         let room = IN_FLIGHT_MAX.saturating_sub(logs.values().filter(|log| log.is_sending).count());
         due.truncate(if self.identity.may_write() && context.serves() { room } else { 0 });
         due
     }
 
     /// Uploads the current state of a log.
-    pub(crate) fn back_up(&mut self, context: &mut ShardContext, group: RaftGroupId, parts: Vec<Bytes>) {
+    pub(crate) fn back_up(&mut self, context: &mut ShardContext, group: RaftGroupId, mut parts: Vec<Bytes>) {
         let (Some(log), Some(directory), Some(limits)) =
             (self.backups.0.get_mut(&group), directory(context, group), context.limits.tiering)
         else {
             return;
         };
+        if group == RaftGroupId::METADATA {
+            let lines = expiry_defaults(&context.snapshot.layers)
+                .into_iter()
+                .map(|(name, value)| format!("{name}={value}\n"));
+            parts.push(lines.collect::<String>().into());
+        }
         let body = Backup { wall_ms: context.now.wall_ms, parts }.encode();
         let pause_ms = match group {
             RaftGroupId::METADATA => METADATA_EVERY_MS.max(body.len() as u64 / METADATA_BYTES_PER_MS),
+            _ if context.partitions[&group].high_watermark == KafkaOffset(0) => 0,
             _ => OFFSETS_EVERY_MS.min(limits.upload_interval_ms),
         };
         (log.is_sending, log.next_at_ms) = (true, context.now.mono_ms + pause_ms);
         if group == RaftGroupId::METADATA {
             self.deleted.backup_begun(context);
         }
-        let name = layout::backup(ObjectId { term: log.term, number: context.number() });
+        let path = format!("{directory}/{}", layout::backup(context.next_object_id(group, log.term)));
+        (log.stored, log.generation, log.object) =
+            (None, context.remote.ownership.generation, (path.clone(), body.len() as u64));
+        log.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
         let task = Task::Backup(log.term, context.partitions[&group].high_watermark);
-        context.ask_store(
-            StoreOwner::Task(group, task),
-            StoreRequest::Put(format!("{directory}/{name}"), vec![body]),
-        );
+        context.ask_store(StoreOwner::Task(group, task), StoreRequest::Put(path, vec![body]));
     }
 
     /// Handles the result of the upload of a backup, which has the state as of `high_watermark`.
@@ -120,13 +158,12 @@ impl Tiering {
             log.next_at_ms = context.now.mono_ms + METADATA_EVERY_MS;
             return context.store_failed(group, "upload a backup", &error);
         }
-        (log.stored, log.behind_since_ms) = (high_watermark, None);
+        (log.stored, log.behind_since_ms) = (Some(high_watermark), None);
         if group == RaftGroupId::METADATA {
             self.deleted.backup_stored();
         }
         if let Some(directory) = directory(context, group) {
-            let request = StoreRequest::Sweep(directory, Selection::AllButLast(KEPT));
-            context.ask_store(StoreOwner::Task(group, Task::Discard), request);
+            context.delete_objects(group, Task::Discard, directory, Reason::NewerBackups(KEPT));
         }
     }
 }

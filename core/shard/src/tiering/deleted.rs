@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 
 use chronik_core_metadata::store::{StoreChange, StoreState};
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::tiered::{Selection, StoreError, StoreRequest, layout};
+use chronik_wal::tiered::{StoreError, layout};
 use chronik_wal::types::RaftGroupId;
 use uuid::Uuid;
 
 use super::Task;
 use crate::context::ShardContext;
-use crate::remote::StoreOwner;
+use crate::remote::deletions::Reason;
 
 /// Maximum number of sweeps that begin in one second, or are in flight.
 const SWEEPS_MAX: usize = 32;
@@ -71,7 +71,14 @@ impl DeletedTopics {
                 None => self.stored.deleted.contains_key(id),
             };
             let is_second = tombstone.swept_at_ms.is_some();
-            if is_due && self.begun.insert((*id, is_second)) {
+            let is_kept = || {
+                tombstone
+                    .clusters
+                    .iter()
+                    .chain([&context.own_path("")])
+                    .any(|directory| context.is_in_grace_period(directory))
+            };
+            if is_due && !is_kept() && self.begun.insert((*id, is_second)) {
                 let topic = layout::topic(*id.as_bytes());
                 let others = tombstone.clusters.iter().map(|cluster| format!("{cluster}/{topic}"));
                 let directories = others.chain([context.own_path(&topic)]).collect();
@@ -79,6 +86,12 @@ impl DeletedTopics {
                 self.request_done(context, Purge { id: *id, is_second, directories }, Ok(()));
             }
         }
+    }
+
+    /// Ends a sweep that has failed, so that it begins again.
+    pub(super) fn retry(&mut self, purge: &Purge) {
+        self.begun.remove(&(purge.id, purge.is_second));
+        self.in_flight -= 1;
     }
 
     /// Continues a sweep with its next directory.
@@ -91,16 +104,19 @@ impl DeletedTopics {
         let Purge { id, is_second, .. } = purge;
         match (result, purge.directories.pop()) {
             (Ok(()), Some(directory)) => {
-                let request = StoreRequest::Sweep(directory, Selection::AllButLast(0));
-                return context
-                    .ask_store(StoreOwner::Task(RaftGroupId::METADATA, Task::Purge(purge)), request);
+                return context.delete_objects(
+                    RaftGroupId::METADATA,
+                    Task::Purge(purge),
+                    directory,
+                    Reason::TopicDeleted,
+                );
             }
             (Ok(()), None) if !is_second => {
                 self.changes.push(StoreChange::Swept { id, at_ms: context.now.wall_ms })
             }
             (Err(error), _) if !is_planted(Bug::TombstoneDropped) => {
                 context.store_failed(RaftGroupId::METADATA, "delete the objects of a deleted topic", &error);
-                self.begun.remove(&(id, is_second));
+                return self.retry(&purge);
             }
             _ => self.changes.push(StoreChange::Forgotten { id }),
         }

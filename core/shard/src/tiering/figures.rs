@@ -116,10 +116,10 @@ impl Tiering {
             let Some(partition) = context.partitions.get(group) else { continue };
             figures.remote_bytes += led.retention.remote_bytes(partition);
             figures.restoring += usize::from(partition.is_being_restored());
-            let Some((bytes, since_ms)) = led.uploads.lag(context, partition) else { continue };
+            let Some((bytes, waited_ms)) = led.uploads.lag(context, partition) else { continue };
             figures.lag_bytes += bytes;
-            if figures.longest_lag.as_ref().is_none_or(|(lag_ms, _)| *lag_ms < now_ms - since_ms) {
-                figures.longest_lag = Some((now_ms - since_ms, partition.name.clone()));
+            if figures.longest_lag.as_ref().is_none_or(|(lag_ms, _)| *lag_ms < waited_ms) {
+                figures.longest_lag = Some((waited_ms, partition.name.clone()));
             }
         }
         Some(figures)

@@ -1,20 +1,43 @@
-//! Checks that this node's store is its cluster's store, and that no restored cluster has taken it over. Runs
-//! on every shard; the active controller also writes the identity object, once.
+//! Checks that this node's store is its cluster's store, and that the cluster still owns its directory. Runs on every
+//! shard; the active controller also writes the identity object, once, and the claim (`claim.rs`).
 //!
-//! Invariant: a shard uploads and sweeps only after it has found the identity object. A node that is
-//! configured with another bucket, or whose shared directory is not mounted, therefore writes nothing there.
+//! ```text
+//! no take-over ─▶ identity object ─▶ claim ─▶ time of a restore ─▶ uploads, and the deletions that have waited
+//! ```
+//! Invariant: a shard uploads only after a successful check, and each deletion waits for a check of its own. A node
+//! that has another bucket, or whose shared directory is not mounted, therefore changes nothing there.
 
+use chronik_core_config::tiering::READ_ONLY;
 use chronik_core_metadata::command::TIERING_IDENTIFIED;
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::tiered::{StoreError, StoreRequest, layout};
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::tiered::{Backup, StoreError, StoreRequest, StoreResponse, layout};
+use chronik_wal::types::{RaftGroupId, RaftIndex};
+use uuid::Uuid;
 
+use super::claim::{Claim, Claimant};
 use super::{RETRY_MS, Task};
 use crate::context::ShardContext;
 use crate::remote::StoreOwner;
+use crate::remote::deletions::Deletion;
 
-/// Interval between checks once the identity object has been found.
+/// Interval between checks while nothing is deleted.
 const CHECK_EVERY_MS: u64 = 60_000;
+/// The same on the active controller, which must notice a copy of its cluster. A shard waits twice as long for the
+/// controller's claim before it reports another owner.
+const CLAIM_EVERY_MS: u64 = 10_000;
+/// Maximum time before the claim follows a change of the metadata.
+const REFRESH_MS: u64 = 2_000;
+/// Maximum size of the objects that a check reads.
+const OBJECT_BYTES_MAX: u64 = 64 << 10;
+
+const TAKEN_OVER: &str = "a restored cluster has taken over this cluster's objects, so this cluster may not change the \
+                          store; stop this cluster";
+const NO_IDENTITY: &str = "this cluster's identity object is not in the store; check that store.url names the same \
+                           bucket or shared directory on every node";
+const OTHER_OWNER: &str = "another copy of this cluster owns its objects, so this cluster may not change the store; \
+                           stop one of them, and restart all nodes of this one if it is to continue";
+const IS_READ_ONLY: &str = "store.read.only is set, so this cluster may not change the store; if the original cluster \
+                            is gone, run `chronik-server store take-over`";
 
 /// A request of the check.
 #[derive(Clone, Copy, Debug)]
@@ -22,38 +45,104 @@ pub(crate) enum Step {
     Write,
     FindTakeOver,
     FindIdentity,
+    ReadClaim,
+    WriteClaim,
+    ReadRestore,
 }
 
 /// The result of the latest check.
 #[derive(Debug, Default)]
 pub(super) struct Identity {
-    is_found: bool,
-    /// Why this shard must not write, if the store has answered.
+    is_owner: bool,
+    /// Why this shard must not write, if that is known.
     pub(super) obstacle: Option<&'static str>,
     /// Whether this shard has written the identity object.
     pub(super) is_written: bool,
-    /// The time of the next check; `u64::MAX` during one.
+    is_checking: bool,
+    has_failed: bool,
     next_at_ms: u64,
+    /// The deletions that the running check is for.
+    deletions: Vec<Deletion>,
+    /// The deletions that were not sent, and must be requested again.
+    pub(super) refused: Vec<Deletion>,
+    /// The claim that the running check has read or written.
+    claim: Claim,
+    foreign_since_ms: Option<u64>,
+    /// The incarnation id of this node's previous process, and the end of the metadata log that it has left.
+    previous: (Option<Uuid>, RaftIndex),
+    /// The metadata that the latest check is based on: its index, its incarnation ids, and `store.read.only`.
+    metadata: (RaftIndex, Vec<u128>, bool),
+}
+
+fn own_incarnation(context: &ShardContext) -> Option<Uuid> {
+    context.snapshot.brokers.get(&context.node).map(|broker| broker.incarnation)
+}
+
+fn is_controller(context: &ShardContext) -> bool {
+    context.led(RaftGroupId::METADATA).is_ok()
 }
 
 impl Identity {
-    /// Returns whether this shard may upload and sweep.
+    /// Records the state on disk. Called before the shard's first step.
+    pub(super) fn opened(&mut self, context: &ShardContext) {
+        // A node with an empty disk is no older copy of anything.
+        let index = context.driver.last_index(RaftGroupId::METADATA).unwrap_or(RaftIndex(u64::MAX));
+        self.previous = (own_incarnation(context), index);
+    }
+
+    /// Returns whether this shard may upload, and request deletions.
     pub(super) fn may_write(&self) -> bool {
-        self.is_found || is_planted(Bug::UploadsToAnyStore)
+        self.is_owner || is_planted(Bug::UploadsToAnyStore)
+    }
+
+    /// Stops uploads until the next check, which is due at once.
+    pub(super) fn check_again(&mut self) {
+        (self.is_owner, self.next_at_ms) = (false, 0);
     }
 
     pub(super) fn proceed(&mut self, context: &mut ShardContext) {
-        if self.next_at_ms > context.now.mono_ms {
+        if is_planted(Bug::DeletesWithoutOwnership) {
+            std::mem::take(&mut context.remote.ownership.waiting)
+                .into_iter()
+                .for_each(|one| drop(context.send_deletion(one)));
+        }
+        // Until this process is registered, its metadata may be that of an old backup.
+        if self.is_checking
+            || context.snapshot.tiering_level == 0
+            || own_incarnation(context) == self.previous.0
+        {
             return;
         }
+        self.follow_metadata(context);
+        let has_deletions = !context.remote.ownership.waiting.is_empty() && !self.has_failed;
+        if self.next_at_ms > context.now.mono_ms && !has_deletions {
+            return;
+        }
+        self.deletions.append(&mut context.remote.ownership.waiting);
         match context.snapshot.tiering_level {
-            0 => {}
+            _ if self.metadata.2 => self.refuse(context, IS_READ_ONLY, CHECK_EVERY_MS),
             TIERING_IDENTIFIED.. => self.send(context, Step::FindTakeOver),
-            _ if !self.is_written && context.led(RaftGroupId::METADATA).is_ok() => {
-                self.send(context, Step::Write)
-            }
+            // ORDER: the claim precedes the identity object, so that every object of a new cluster has a generation.
+            _ if !self.is_written && is_controller(context) => self.claim_read(context, None),
             _ => {}
         }
+    }
+
+    /// Makes a check due if the metadata has changed in a way that affects it.
+    fn follow_metadata(&mut self, context: &ShardContext) {
+        let snapshot = &context.snapshot;
+        if snapshot.index == self.metadata.0 {
+            return;
+        }
+        let registered: Vec<u128> =
+            snapshot.brokers.values().map(|broker| broker.incarnation.as_u128()).collect();
+        let is_read_only = snapshot.layers.effective(READ_ONLY).is_some_and(|value| value == "true");
+        if registered != self.metadata.1 || is_read_only != self.metadata.2 {
+            self.check_again();
+        } else if is_controller(context) {
+            self.next_at_ms = self.next_at_ms.min(context.now.mono_ms + REFRESH_MS);
+        }
+        self.metadata = (snapshot.index, registered, is_read_only);
     }
 
     fn send(&mut self, context: &mut ShardContext, step: Step) {
@@ -63,8 +152,11 @@ impl Identity {
             }
             Step::FindTakeOver => StoreRequest::Head(context.own_path(layout::TAKEN_OVER)),
             Step::FindIdentity => StoreRequest::Head(context.own_path(layout::IDENTITY)),
+            Step::ReadClaim => StoreRequest::Get(context.own_path(layout::OWNER), 0..OBJECT_BYTES_MAX),
+            Step::WriteClaim => StoreRequest::Put(context.own_path(layout::OWNER), vec![self.claim.encode()]),
+            Step::ReadRestore => StoreRequest::Get(context.own_path(layout::RESTORED), 0..OBJECT_BYTES_MAX),
         };
-        self.next_at_ms = u64::MAX;
+        self.is_checking = true;
         context.ask_store(StoreOwner::Task(RaftGroupId::METADATA, Task::Identity(step)), request);
     }
 
@@ -72,35 +164,128 @@ impl Identity {
         &mut self,
         context: &mut ShardContext,
         step: Step,
-        result: Result<(), StoreError>,
+        result: Result<StoreResponse, StoreError>,
     ) {
-        let now_ms = context.now.mono_ms;
-        self.next_at_ms = now_ms + RETRY_MS;
-        self.obstacle = match (step, result) {
-            (Step::FindTakeOver, Err(StoreError::NotFound)) => return self.send(context, Step::FindIdentity),
-            (Step::FindTakeOver, Ok(())) => {
-                self.next_at_ms = now_ms + CHECK_EVERY_MS;
-                Some("a restored cluster has taken over this cluster's objects; stop this cluster")
+        self.is_checking = false;
+        match (step, result) {
+            (Step::Write, Ok(_)) => (self.is_written, self.next_at_ms) = (true, 0),
+            (Step::FindTakeOver, Err(StoreError::NotFound)) => self.send(context, Step::FindIdentity),
+            (Step::FindTakeOver, Ok(_)) => self.refuse(context, TAKEN_OVER, CHECK_EVERY_MS),
+            (Step::FindIdentity, Err(StoreError::NotFound)) => self.refuse(context, NO_IDENTITY, RETRY_MS),
+            (Step::FindIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
+            (Step::ReadClaim, Err(StoreError::NotFound)) => self.claim_read(context, None),
+            (Step::ReadClaim, Ok(StoreResponse::Data(data))) => match Claim::decode(&data) {
+                Ok(claim) => self.claim_read(context, Some(claim)),
+                Err(error) => self.fail(context, step, &StoreError::Failed(error.to_string())),
+            },
+            (Step::WriteClaim, Ok(_)) if context.snapshot.tiering_level < TIERING_IDENTIFIED => {
+                self.send(context, Step::Write)
             }
-            (Step::FindIdentity, Err(StoreError::NotFound)) => Some(
-                "this cluster's identity object is not in the store; check that store.url names the same \
-                 bucket or shared directory on every node",
-            ),
-            (Step::FindIdentity, Ok(())) => {
-                self.next_at_ms = now_ms + CHECK_EVERY_MS;
-                None
+            (Step::WriteClaim, Ok(_)) => self.claim_holds(context),
+            (Step::ReadRestore, result) => {
+                context.remote.ownership.restored_ms = match result {
+                    // An older release has restored this cluster.
+                    Err(StoreError::NotFound) => None,
+                    Ok(StoreResponse::Data(data)) => {
+                        Some(Backup::decode(&data).map_or(i64::MAX, |restore| restore.wall_ms))
+                    }
+                    _ => Some(i64::MAX),
+                };
+                self.succeed(context);
             }
-            (Step::Write, Ok(())) => {
-                (self.is_written, self.next_at_ms) = (true, 0);
-                return;
-            }
-            (_, Err(error)) => {
-                return context.store_failed(RaftGroupId::METADATA, "access the store", &error);
-            }
-        };
-        self.is_found = self.obstacle.is_none();
-        if let Some(why) = self.obstacle {
-            context.store_failed(RaftGroupId::METADATA, "upload", &StoreError::Failed(why.to_owned()));
+            (_, Err(error)) => self.fail(context, step, &error),
+            (Step::ReadClaim, Ok(response)) => unreachable!("a GET returned {response:?}"),
         }
+    }
+
+    fn claim_read(&mut self, context: &mut ShardContext, found: Option<Claim>) {
+        let brokers =
+            || context.snapshot.brokers.iter().map(|(node, broker)| (node, broker.incarnation.as_u128()));
+        let cluster = Claimant {
+            registered: brokers().map(|(_, id)| id).collect(),
+            up: brokers()
+                .filter(|(node, _)| **node == context.node || context.nodes_up.contains(node))
+                .map(|(_, id)| id)
+                .collect(),
+            metadata_index: context.snapshot.index,
+            startup_index: self.previous.1,
+            generation: context.remote.ownership.generation,
+            wall_ms: context.now.wall_ms,
+        };
+        // There is no claim while the controller runs an older release.
+        let is_own = found.as_ref().is_none_or(|claim| claim.belongs_to(&cluster));
+        self.claim = found.unwrap_or_default();
+        match self.claim.renewed(&cluster) {
+            None => self.refuse(context, OTHER_OWNER, CLAIM_EVERY_MS),
+            Some(claim) if is_controller(context) && claim != self.claim => {
+                self.is_owner &= is_own;
+                self.claim = claim;
+                self.send(context, Step::WriteClaim);
+            }
+            Some(_) if is_own => self.claim_holds(context),
+            Some(_)
+                if *self.foreign_since_ms.get_or_insert(context.now.mono_ms) + 2 * CLAIM_EVERY_MS
+                    < context.now.mono_ms =>
+            {
+                self.refuse(context, OTHER_OWNER, REFRESH_MS);
+            }
+            Some(_) => {
+                self.is_owner = false;
+                self.retry(context, RETRY_MS);
+            }
+        }
+    }
+
+    fn claim_holds(&mut self, context: &mut ShardContext) {
+        let ownership = &mut context.remote.ownership;
+        let should_log = self.claim.rolled_back_ms > ownership.rolled_back_ms;
+        ownership.generation = ownership.generation.max(self.claim.generation);
+        ownership.rolled_back_ms = ownership.rolled_back_ms.max(self.claim.rolled_back_ms);
+        if should_log && context.id.0 == 0 && context.is_in_grace_period(&context.own_path("")) {
+            tracing::warn!(
+                "an older copy of this cluster's disks was started, so no records are deleted from the object store \
+                 until store.restore.grace.ms has passed"
+            );
+        }
+        match context.remote.ownership.restored_ms.is_some()
+            || self.deletions.iter().any(|one| context.is_inherited(&one.path))
+        {
+            true => self.send(context, Step::ReadRestore),
+            false => self.succeed(context),
+        }
+    }
+
+    fn succeed(&mut self, context: &mut ShardContext) {
+        (self.is_owner, self.has_failed, self.obstacle, self.foreign_since_ms) = (true, false, None, None);
+        context.remote.ownership.is_lost = false;
+        let is_restoring = context.remote.ownership.restored_ms == Some(i64::MAX);
+        self.next_at_ms = context.now.mono_ms
+            + if is_controller(context) || is_restoring { CLAIM_EVERY_MS } else { CHECK_EVERY_MS };
+        self.refused.extend(self.deletions.drain(..).filter_map(|deletion| context.send_deletion(deletion)));
+    }
+
+    fn retry(&mut self, context: &ShardContext, after_ms: u64) {
+        (self.has_failed, self.next_at_ms) = (true, context.now.mono_ms + after_ms);
+        self.refused.append(&mut self.deletions);
+    }
+
+    fn fail(&mut self, context: &mut ShardContext, step: Step, error: &StoreError) {
+        let operation = match step {
+            Step::ReadClaim => {
+                format!("read {} (if it is corrupt, delete it)", context.own_path(layout::OWNER))
+            }
+            _ => "access the store".to_owned(),
+        };
+        context.store_failed(RaftGroupId::METADATA, &operation, error);
+        self.retry(context, RETRY_MS);
+    }
+
+    fn refuse(&mut self, context: &mut ShardContext, why: &'static str, again_after_ms: u64) {
+        (self.is_owner, self.obstacle) = (false, Some(why));
+        context.remote.ownership.is_lost = why != NO_IDENTITY;
+        context.store_failed(RaftGroupId::METADATA, "upload", &StoreError::Failed(why.to_owned()));
+        // The obstacle itself is reported, for exactly as long as it lasts.
+        context.remote.last_failure = None;
+        self.retry(context, again_after_ms);
     }
 }

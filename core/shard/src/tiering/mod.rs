@@ -8,6 +8,8 @@
 //! deletes objects, and `verify` is each replica's own check. Reads are in [`crate::remote`].
 //!
 //! `identity` checks that the store is the right one, and `deleted` empties the directories of deleted topics.
+//! `claim` decides which copy of a cluster owns the objects, `marker` records the log start, and `scrub` replaces
+//! lost objects.
 //! `backups` copies the metadata and the committed offsets for a restore. Compacted partitions are uploaded
 //! for that purpose too, but never leave the disks; `replay` fills them after a restore.
 //!
@@ -18,16 +20,19 @@
 //! term. It cannot commit new entries. It deletes only objects that no later leader can need.
 
 mod backups;
+mod claim;
 mod deleted;
 mod figures;
 mod identity;
+mod marker;
 mod replay;
 mod retention;
+mod scrub;
 mod sweep;
 mod upload;
 mod verify;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_core_metadata::command::TIERING_IDENTIFIED;
 use chronik_core_metadata::store::StoreChange;
@@ -67,6 +72,12 @@ pub(crate) enum Task {
     /// The upload of a backup, with the leader's term and the log's high watermark.
     Backup(Term, KafkaOffset),
     Purge(Purge),
+    /// The upload of a marker with this generation and log start.
+    Marker(Term, (u64, KafkaOffset)),
+    /// A request of the running pass in `scrub`.
+    Scrub,
+    /// The check that the newest backup still exists.
+    FindBackup,
 }
 
 /// The state of a partition that this shard leads. It lasts for one term.
@@ -76,6 +87,9 @@ struct Led {
     uploads: Uploads,
     retention: Retention,
     sweeper: Sweeper,
+    marker: marker::Marker,
+    /// The time of the next search for lost objects; `u64::MAX` while the partition is queued for it.
+    scrub_at_ms: u64,
 }
 
 /// The tiered storage component of a shard.
@@ -96,6 +110,8 @@ pub(super) struct Tiering {
     identity: Identity,
     backups: Backups,
     deleted: DeletedTopics,
+    pass: Option<scrub::Pass>,
+    scrubs_due: VecDeque<RaftGroupId>,
 }
 
 fn is_tiered(context: &ShardContext, partition: &Partition) -> bool {
@@ -103,6 +119,11 @@ fn is_tiered(context: &ShardContext, partition: &Partition) -> bool {
 }
 
 impl Tiering {
+    /// Called once, when the shard has loaded its Raft groups.
+    pub(super) fn opened(&mut self, context: &ShardContext) {
+        self.identity.opened(context);
+    }
+
     /// Called when a partition has new entries or a new leader, or when a load for it has ended.
     pub(super) fn partition_touched(&mut self, context: &ShardContext, group: RaftGroupId) {
         if context.partitions.get(&group).is_some_and(|partition| is_tiered(context, partition)) {
@@ -114,6 +135,7 @@ impl Tiering {
     pub(super) fn tick(&mut self, context: &mut ShardContext) {
         if self.identity.may_write() && context.serves() {
             self.deleted.proceed(context);
+            self.backups.find_lost(context);
         }
         let tiered = context.partitions.iter().filter(|(_, partition)| is_tiered(context, partition));
         self.changed.extend(tiered.map(|(group, _)| group).chain(self.led.keys()));
@@ -136,12 +158,26 @@ impl Tiering {
         }
         self.identity.proceed(context);
         for group in std::mem::take(&mut self.changed) {
-            self.verify(context, group);
+            // Another owner may delete the objects, so they do not replace this cluster's segments.
+            if self.identity.may_write() {
+                self.verify(context, group);
+            }
             self.lead(context, group);
             let partition = context.partitions.get(&group);
             shortened.extend(partition.filter(|p| p.deletable_below() > p.local_start()).map(|_| group));
         }
         self.proceed_cut(context);
+        self.scrub(context);
+        self.identity.proceed(context);
+        for deletion in std::mem::take(&mut self.identity.refused) {
+            match (deletion.task, self.led.get_mut(&deletion.group)) {
+                (Task::Sweep(term, garbage, _), Some(led)) if led.term == term => {
+                    led.sweeper.retry(context, garbage)
+                }
+                (Task::Purge(purge), _) => self.deleted.retry(&purge),
+                _ => {}
+            }
+        }
         shortened
     }
 
@@ -157,16 +193,26 @@ impl Tiering {
             && let Some(led) = self.led.remove(&group)
         {
             led.uploads.abandon(context, group);
+            context.remote.marked_starts.remove(&group);
+            self.scrubs_due.retain(|due| *due != group);
         }
         let Some(term) = term else { return };
-        let led = self.led.entry(group).or_insert_with(|| Led { term, ..Led::default() });
+        let led = self.led.entry(group).or_insert_with(|| Led {
+            term,
+            uploads: Uploads::inherit(context, group),
+            ..Led::default()
+        });
         if context.partitions[&group].is_being_restored() {
             return replay::proceed(context, group, term);
         }
         led.uploads.proceed(context, group, &mut self.sending_bytes);
         led.retention.proceed(context, group, term);
         let due_since_ms = led.uploads.due_since_ms(context, group);
-        if self.identity.may_write() {
+        if self.identity.may_write() && led.marker.proceed(context, group, term) {
+            if led.scrub_at_ms <= context.now.mono_ms {
+                led.scrub_at_ms = u64::MAX;
+                self.scrubs_due.push_back(group);
+            }
             led.sweeper.proceed(context, group, term);
             self.due.extend(due_since_ms.map(|since_ms| (group, since_ms)));
         }
@@ -196,7 +242,24 @@ impl Tiering {
                     led.sweeper.request_done(context, group, term, garbage, directories, result.map(drop));
                 }
             }
-            Task::Identity(step) => self.identity.request_done(context, step, result.map(drop)),
+            Task::Identity(step) => {
+                let could_write = self.identity.may_write();
+                self.identity.request_done(context, step, result);
+                if !could_write && self.identity.may_write() {
+                    self.changed.extend(self.led.keys());
+                }
+            }
+            Task::Marker(term, sent) => {
+                if let Some(led) = led.filter(|led| led.term == term) {
+                    led.marker.request_done(context, group, sent, result.map(drop));
+                }
+            }
+            Task::Scrub => self.scrub_request_done(context, result),
+            Task::FindBackup => {
+                if self.backups.is_lost(group, &result) {
+                    self.identity.check_again();
+                }
+            }
             Task::Backup(term, offset) => self.backup_done(context, group, (term, offset), result.map(drop)),
             Task::Purge(purge) => self.deleted.request_done(context, purge, result.map(drop)),
         }

@@ -25,6 +25,8 @@ pub(super) struct Retention {
     total_check_at_ms: u64,
     /// The oldest object, if it had not expired at the last check. Until it has, no footer needs to be read.
     oldest: Option<Row>,
+    /// The newest object of a compacted partition's backup that is missing from the store.
+    lost: ObjectId,
 }
 
 /// Returns whether a partition's objects are to be given up.
@@ -43,6 +45,11 @@ fn must_clear(context: &ShardContext, partition: &Partition, list: &ObjectList) 
 }
 
 impl Retention {
+    /// Makes the backup of a compacted partition begin again.
+    pub(super) fn object_lost(&mut self, id: ObjectId) {
+        self.lost = id;
+    }
+
     /// Returns the bytes of the partition's objects that have not expired.
     pub(super) fn remote_bytes(&self, partition: &Partition) -> u64 {
         let Some(list) = partition.objects() else { return 0 };
@@ -61,14 +68,16 @@ impl Retention {
         let gets_replica = context.config.follower_fetch_last_tiered_offset_enable
             && context.placement(group).is_some_and(|view| !view.adding.is_empty());
         let frees_disk = context.is_any_disk_low() || gets_replica;
-        let change = if must_clear(context, partition, list) {
+        let change = if must_clear(context, partition, list)
+            || (self.lost > list.cleared() && context.backs_up(partition))
+        {
             let is_current = context.snapshot.index >= list.metadata_index();
-            is_current.then(|| TieredChange::Clear(ObjectId { term, number: context.number() }))
+            is_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
         } else if config.is_enabled && (self.local_check_at_ms <= now_ms || frees_disk) {
             self.local_check_at_ms = next_check_ms;
             let bytes = if frees_disk { 0 } else { config.local_retention_bytes };
             let end = if is_planted(Bug::LocalStartAhead) { partition.high_watermark } else { list.end() };
-            let start = partition.files.retention_candidate(
+            let start = partition.files.local_retention_candidate(
                 bytes,
                 config.local_retention_ms,
                 context.now.wall_ms,

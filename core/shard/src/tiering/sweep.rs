@@ -8,12 +8,13 @@
 //! tell deleted records from lost ones.
 
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::tiered::{Garbage, Selection, StoreError, StoreRequest};
+use chronik_wal::tiered::{Garbage, StoreError, StoreRequest};
 use chronik_wal::types::{RaftGroupId, Term};
 
 use super::{RETRY_MS, Task};
 use crate::context::ShardContext;
 use crate::remote::StoreOwner;
+use crate::remote::deletions::Reason;
 
 /// The sweep state of one partition.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub(super) struct Sweeper {
     swept: (Garbage, u64),
     /// The next sweep and its time, which is `u64::MAX` while the sweep runs.
     next: Option<(Garbage, u64)>,
+    /// A directory that the last sweep left out, because of the grace period after a restore.
+    skipped: Option<String>,
 }
 
 impl Sweeper {
@@ -36,7 +39,9 @@ impl Sweeper {
             context.backs_up(partition) && !list.replaces_cleared() && !is_planted(Bug::BackupSweptEarly);
         let cleared = if keeps_cleared { swept.cleared } else { list.cleared() };
         let garbage = Garbage { log_start: partition.log_start, cleared };
-        let is_new = garbage.cleared != swept.cleared || (is_active && garbage != swept);
+        let is_new = garbage.cleared != swept.cleared
+            || (is_active && garbage != swept)
+            || self.skipped.as_ref().is_some_and(|directory| !context.is_in_grace_period(directory));
         if self.next.is_none()
             && garbage != Garbage::default()
             && (is_new || swept_at_ms + limits.sweep_interval_ms <= now_ms)
@@ -44,6 +49,10 @@ impl Sweeper {
             self.next = Some((garbage, now_ms.saturating_add(partition.config.file_delete_delay_ms)));
         }
         let Some((garbage, at_ms)) = self.next.as_mut().filter(|(_, at_ms)| *at_ms <= now_ms) else { return };
+        if context.awaits_marker(group, garbage.log_start) {
+            return;
+        }
+        self.skipped = None;
         *at_ms = u64::MAX;
         let (garbage, directory) = (*garbage, partition.directory());
         let restored = context.snapshot.store.restored.get(&partition.name.topic_id);
@@ -70,16 +79,28 @@ impl Sweeper {
         mut directories: Vec<String>,
         result: Result<(), StoreError>,
     ) {
+        self.skipped = directories
+            .extract_if(.., |directory| context.is_in_grace_period(directory))
+            .last()
+            .or(self.skipped.take());
         match (result, directories.pop()) {
             (Ok(()), Some(directory)) => {
-                let request = StoreRequest::Sweep(directory, Selection::Garbage(garbage));
-                context.ask_store(StoreOwner::Task(group, Task::Sweep(term, garbage, directories)), request);
+                context.delete_objects(
+                    group,
+                    Task::Sweep(term, garbage, directories),
+                    directory,
+                    Reason::Garbage(garbage),
+                );
             }
             (Ok(()), None) => (self.swept, self.next) = ((garbage, context.now.mono_ms), None),
             (Err(error), _) => {
                 context.store_failed(group, "delete expired objects", &error);
-                self.next = Some((garbage, context.now.mono_ms + RETRY_MS));
+                self.retry(context, garbage);
             }
         }
+    }
+
+    pub(super) fn retry(&mut self, context: &ShardContext, garbage: Garbage) {
+        self.next = Some((garbage, context.now.mono_ms + RETRY_MS));
     }
 }

@@ -13,18 +13,20 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use chronik_wal::batch::peek;
 use chronik_wal::disk::Disk;
 use chronik_wal::partition::{FileDone, FileJob, FilesError};
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::tiered::{
-    Block, IN_FLIGHT_MAX, ObjectBuilder, ObjectId, ObjectKey, ObjectList, Row, StoreError, StoreRequest,
-    TieredChange, TieredEntry,
+    Block, IN_FLIGHT_MAX, ObjectBuilder, ObjectKey, ObjectList, Row, StoreError, StoreRequest, TieredChange,
+    TieredEntry,
 };
 use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term};
 
 use super::{RETRY_MS, Task, Tiering, entry_for, propose};
 use crate::context::ShardContext;
 use crate::partition::Partition;
+use crate::remote::deletions::Reason;
 use crate::remote::{StoreOwner, TieringLimits};
 use crate::{Job, JobOwner};
 
@@ -36,13 +38,13 @@ const LOW_SPACE_INTERVAL_MS: u64 = 5_000;
 
 /// Reads one block of an object from a partition's files.
 #[derive(Debug)]
-pub struct BlockJob(FileJob);
+pub struct BlockJob(pub(super) FileJob);
 
 /// The result of a [`BlockJob`].
 #[derive(Debug)]
 pub struct ReadBlock {
-    block: Block,
-    data: Bytes,
+    pub(super) block: Block,
+    pub(super) data: Bytes,
     /// Bytes of the segment after this block.
     left_bytes: u64,
 }
@@ -102,6 +104,11 @@ pub(super) struct Uploads {
     /// offset is stable. Otherwise every short advance of the last stable offset would cause a small object.
     full_at: Option<KafkaOffset>,
     paused_until_ms: u64,
+    /// The records below this offset were waiting before this term began. They are due at once, so that restarts and
+    /// elections never postpone an upload.
+    inherited_end: KafkaOffset,
+    /// The timestamp of the first of them, from which the lag counts.
+    inherited_since_ms: Option<i64>,
 }
 
 /// Returns the offset below which a partition's records can be uploaded.
@@ -110,18 +117,31 @@ fn uploadable_below(partition: &Partition) -> KafkaOffset {
     if is_planted(Bug::UploadsUnstable) { written } else { written.min(partition.last_stable_offset()) }
 }
 
-/// Returns whether a partition's new records go to the store.
-fn is_uploaded(context: &ShardContext, partition: &Partition) -> bool {
-    let tiering = &partition.config.tiering;
-    (tiering.is_enabled && !tiering.is_copy_disabled) || context.backs_up(partition)
-}
-
 /// Deletes an object that no entry names or will name.
 pub(super) fn discard(context: &mut ShardContext, group: RaftGroupId, path: String) {
-    context.ask_store(StoreOwner::Task(group, Task::Discard), StoreRequest::Delete(path));
+    context.delete_objects(group, Task::Discard, path, Reason::NeverListed);
 }
 
 impl Uploads {
+    /// Returns the state of a new leader, and starts to find out how long its records have been waiting.
+    pub(super) fn inherit(context: &mut ShardContext, group: RaftGroupId) -> Self {
+        let partition = &context.partitions[&group];
+        let mut uploads = Self { inherited_end: partition.last_stable_offset(), ..Self::default() };
+        let from = uploads.next_offset(partition);
+        if !context.uploads(partition) || from >= uploads.inherited_end {
+            return Self::default();
+        }
+        if let Some(job) = partition.files.read(from, uploads.inherited_end, 1, true) {
+            context.start_job(JobOwner::UploadLag(group), Job::Block(BlockJob(job)));
+        } else if let Some(tail) = context.driver.tail(group) {
+            let mut entries = tail.entries(tail.first_index(), tail.last_index().next(), u64::MAX);
+            let first =
+                entries.find(|entry| entry.next_offset() > from).and_then(|entry| peek(&entry.data).ok());
+            uploads.inherited_since_ms = first.map(|batch| batch.max_timestamp);
+        }
+        uploads
+    }
+
     /// Returns the list as it will be once all queued objects are applied. Returns `None` if one of them will
     /// be ignored.
     fn predicted(&self, partition: &Partition) -> Option<ObjectList> {
@@ -151,17 +171,25 @@ impl Uploads {
         within.saturating_sub(before) + after
     }
 
-    /// Returns the bytes that are not in a listed object, and the time since which they have been waiting.
+    /// Returns the bytes that are not in a listed object, and for how many milliseconds they have waited.
     /// They include committed records that are not in the partition's files yet.
     pub(super) fn lag(&self, context: &ShardContext, partition: &Partition) -> Option<(u64, u64)> {
         let from = self.next_offset(partition);
-        let has_more = is_uploaded(context, partition) && from < partition.last_stable_offset();
+        let has_more = context.uploads(partition) && from < partition.last_stable_offset();
         let queued_since_ms = self.queue.front().map(|upload| upload.since_ms);
         let since_ms =
             queued_since_ms.or(self.waiting_since_ms).or(has_more.then_some(context.now.mono_ms))?;
         let queued: u64 = self.queue.iter().map(|upload| u64::from(upload.row.body_bytes)).sum();
         let unwritten = if has_more { partition.unwritten_bytes } else { 0 };
-        Some((queued + self.backlog_bytes(partition, from) + unwritten, since_ms))
+        let oldest = self.queue.front().map_or(from, |upload| upload.row.from);
+        let inherited =
+            self.inherited_since_ms.filter(|timestamp| *timestamp >= 0 && oldest < self.inherited_end);
+        let inherited_ms =
+            inherited.and_then(|timestamp| u64::try_from(context.now.wall_ms - timestamp).ok()).unwrap_or(0);
+        Some((
+            queued + self.backlog_bytes(partition, from) + unwritten,
+            inherited_ms.max(context.now.mono_ms - since_ms),
+        ))
     }
 
     /// Returns the bytes of the objects that wait for their PUT to be repeated.
@@ -175,7 +203,7 @@ impl Uploads {
         let (limits, partition, now_ms) =
             (context.limits.tiering?, context.partitions.get(&group)?, context.now.mono_ms);
         let (from, below) = (self.next_offset(partition), uploadable_below(partition));
-        if !is_uploaded(context, partition) || from >= below {
+        if !context.uploads(partition) || from >= below {
             self.waiting_since_ms = None;
             return None;
         }
@@ -185,7 +213,8 @@ impl Uploads {
             self.full_at = is_full.then(|| partition.files.written().next_offset);
         }
         let low_space_ms = if context.is_any_disk_low() { LOW_SPACE_INTERVAL_MS } else { u64::MAX };
-        let is_due = self.full_at.is_some_and(|offset| offset <= below)
+        let is_due = from < self.inherited_end
+            || self.full_at.is_some_and(|offset| offset <= below)
             || since_ms + limits.upload_interval_ms.min(low_space_ms) <= now_ms;
         (is_due && self.queue.len() < IN_FLIGHT_MAX && self.paused_until_ms <= now_ms).then_some(since_ms)
     }
@@ -300,6 +329,13 @@ impl Tiering {
         }
     }
 
+    /// Handles the first batch that an earlier leader has not uploaded.
+    pub(crate) fn inherited_batch_read(&mut self, group: RaftGroupId, result: Result<ReadBlock, FilesError>) {
+        if let (Some(led), Ok(read)) = (self.led.get_mut(&group), result) {
+            led.uploads.inherited_since_ms = Some(read.block.max_timestamp);
+        }
+    }
+
     /// Handles a block that a helper thread has read. Returns the partition if its files are unreadable, in
     /// which case another replica should lead it and upload the records from its own files.
     pub(crate) fn block_read(
@@ -352,7 +388,7 @@ impl Uploads {
         position: (KafkaOffset, u64),
         limits: TieringLimits,
     ) {
-        let (group, id) = (cut.group, ObjectId { term: cut.term, number: context.number() });
+        let (group, id) = (cut.group, context.next_object_id(cut.group, cut.term));
         let (partition, offsets) = (&context.partitions[&group], cut.object.offsets());
         let knows_aborted = partition.compacted_everywhere <= cut.compacted.max(offsets.start);
         let Some(list) =

@@ -51,6 +51,9 @@ impl Tiering {
             Ok(response) => unreachable!("a HEAD returned {response:?}"),
             Err(error) => error.to_string(),
         };
+        if let Some(led) = self.led.get_mut(&group).filter(|led| led.scrub_at_ms < u64::MAX) {
+            led.scrub_at_ms = led.scrub_at_ms.min(context.now.mono_ms + super::scrub::PAUSE_MS);
+        }
         let error = StoreError::Failed(format!("{}: {why}", row.key));
         context.store_failed(group, "verify an object before deleting its local segments", &error);
         self.verifying.insert(group, context.now.mono_ms + RETRY_MS);

@@ -2,20 +2,22 @@
 //!
 //! ```text
 //! source.rs   finds the lost cluster, and reads its backups of metadata and offsets
-//! plan.rs     finds the records of each partition
+//! plan.rs     finds the records of each partition, with `transactions.rs`, and their configs, with `defaults.rs`
 //! this file   sends the plan to the cluster
 //! report.rs   the output
 //! ```
-//! No record is downloaded here. Tiered partitions keep their objects where they are, and the leaders of
+//! Tiered partitions keep their objects where they are, and the leaders of
 //! compacted partitions copy theirs to disk.
 //!
 //! ORDER: broker configs, topics, offsets, and then users and ACLs, which may restrict this command's own user.
 //!
 //! Invariant: every step skips what the cluster already has, so an interrupted restore can be run again.
 
+mod defaults;
 mod plan;
 mod report;
 mod source;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,11 +27,12 @@ use chronik_core_cli::cluster_command::{Failure, Outcome, access};
 use chronik_core_cli::store_view::StoreView;
 use chronik_net::codec::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use chronik_net::codec::{ApiKey, StrBytes, tags};
+use chronik_net::rt::clock;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::client::Deadline;
 use chronik_net_client::coordinator::Coordinator;
 use chronik_net_client::error::said;
-use chronik_wal::tiered::{StoreRequest, layout};
+use chronik_wal::tiered::{Backup, StoreRequest, layout};
 use kafka_protocol::ResponseError;
 
 use self::plan::{GroupPlan, Plan};
@@ -37,6 +40,7 @@ use self::source::Source;
 use super::bucket::{Bucket, store_of};
 use super::workers;
 use crate::config::cli::{ClusterArgs, RestoreArgs};
+use crate::config::tiering::RESTORE_GRACE;
 use crate::metadata::controller::restore::RestoreItem;
 
 /// Size above which a step takes no further items. It keeps a step far below the limits of one change.
@@ -74,34 +78,67 @@ pub(crate) fn run(cluster: &ClusterArgs, args: &RestoreArgs) -> Result<Outcome, 
             "the cluster is not empty: it has the topic {topic}; restore into a new cluster"
         )));
     }
-    let mut plan = Plan::new(&bucket, source, view.nodes.len(), args.take_over)?;
+    let own = own_backup(&bucket)?;
+    let mut plan = Plan::new(&bucket, source, &own, view.nodes.len(), args.take_over)?;
+    let has_grace = |cluster: &Source| cluster.state.cluster_configs().contains_key(RESTORE_GRACE);
+    let grace_ms =
+        if has_grace(&plan.source) && !has_grace(&own) { &plan.source } else { &own }.number(RESTORE_GRACE);
     if args.dry_run {
-        return Ok(report::report(&bucket, &plan, args));
+        return Ok(report::report(&bucket, &plan, args, grace_ms));
     }
     let deadline = Deadline::after(Duration::from_secs(cluster.timeout));
+    // ORDER: before the topics, whose leaders could otherwise delete objects at once.
+    let has_topics = view.partitions.iter().any(|partition| !partition.is_internal);
+    if !has_topics {
+        set_restore_time(&bucket, i64::MAX)?;
+    }
     send(&mut brokers, "restoring configs", RestoreItem::settings_of(&plan.source.state), deadline)?;
     let topics = plan.topics.iter().map(|topic| RestoreItem::Topic(topic.item.clone())).collect();
     send(&mut brokers, "creating topics", topics, deadline)?;
     // ORDER: after the topics, so that the old cluster stays untouched if this one rejects them.
     if args.take_over {
-        let marker = format!("{}/{}", plan.source.cluster_id, layout::TAKEN_OVER);
-        bucket.execute(&StoreRequest::Put(marker, vec![bucket.cluster.cluster_id.clone().into()]))?;
+        for cluster in plan.source.heirs.iter().rev().chain([&plan.source.cluster_id]) {
+            let marker = format!("{cluster}/{}", layout::TAKEN_OVER);
+            bucket.execute(&StoreRequest::Put(marker, vec![bucket.cluster.cluster_id.clone().into()]))?;
+        }
     }
     let refusals = workers::for_each(
         "committing the offsets of groups",
         &plan.groups,
         || Brokers::new(access.clone()),
-        commit,
+        |brokers, group| Ok(commit(brokers, group).unwrap_or_else(|failure| Some(failure.to_string()))),
     )?;
     plan.groups.iter_mut().zip(refusals).for_each(|(group, refusal)| group.refusal = refusal);
-    wait_until_served(&mut brokers, &plan, deadline)?;
+    // No client of a secured cluster works without its user, so one partition must not hold the users up.
+    let served = wait_until_served(&mut brokers, &plan, deadline);
     send(
         &mut brokers,
         "restoring users, quotas and ACLs",
         RestoreItem::security_of(&plan.source.state),
-        deadline,
+        Deadline::after(Duration::from_secs(cluster.timeout)),
     )?;
-    Ok(report::report(&bucket, &plan, args))
+    served?;
+    set_restore_time(&bucket, clock::wall_ms())?;
+    Ok(report::report(&bucket, &plan, args, grace_ms))
+}
+
+/// Reads the new cluster's own backup, which has its defaults.
+fn own_backup(bucket: &Bucket) -> Result<Source, Failure> {
+    let deadline = Deadline::after(IDENTITY_WAIT);
+    loop {
+        if let Some(own) = Source::read(bucket, &bucket.cluster.cluster_id)? {
+            return Ok(own);
+        }
+        if !deadline.pause() {
+            return Err(bucket.failure("the new cluster cannot upload to it; `cluster health` says why"));
+        }
+    }
+}
+
+/// Sets the time from which the grace period counts.
+fn set_restore_time(bucket: &Bucket, wall_ms: i64) -> Result<(), Failure> {
+    let path = format!("{}/{}", bucket.cluster.cluster_id, layout::RESTORED);
+    bucket.execute(&StoreRequest::Put(path, vec![Backup { wall_ms, parts: Vec::new() }.encode()])).map(drop)
 }
 
 /// Sends items to the active controller, in steps.
@@ -179,7 +216,7 @@ fn wait_until_served(brokers: &mut Brokers, plan: &Plan, deadline: Deadline) -> 
         if !deadline.pause() {
             let reasons: String = view.warnings().iter().map(|warning| format!("; {warning}")).collect();
             return Err(Failure::NotInTime(format!(
-                "{} partitions are not served yet, and users and ACLs are not restored; run the command again to continue{reasons}",
+                "{} partitions are not served yet; everything else is restored; run the command again to wait for them{reasons}",
                 count - served
             )));
         }

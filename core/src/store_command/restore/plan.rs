@@ -1,13 +1,15 @@
 //! Decides what a restore creates: the records of each partition, and the offsets of each group. Reads the
 //! store, and changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core_cli::cluster_command::Failure;
-use chronik_wal::tiered::{Directory, ObjectList, RestorePoint};
-use chronik_wal::types::Term;
+use chronik_wal::tiered::{Audit, Directory, Listing, ObjectList, RestorePoint};
+use chronik_wal::types::{KafkaOffset, Term};
 
 use super::source::{Offsets, Source};
+use super::{defaults, transactions};
+use crate::config::layers::ConfigMap;
 use crate::config::topic::is_compacting;
 use crate::coordinator::records::RecordKey;
 use crate::metadata::controller::restore::TopicToRestore;
@@ -19,6 +21,9 @@ use crate::store_command::workers;
 /// Amount by which a partition's term is raised above that of its newest object. The lost cluster may have
 /// had many elections since, and its clients accept only higher leader epochs than they have seen.
 const TERM_INCREASE: u64 = 100_000;
+
+/// Time within which a change of the metadata normally reaches the store.
+const METADATA_LAG_MS: i64 = 10_000;
 
 /// Where a topic's records come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +40,10 @@ pub(super) struct TopicPlan {
     pub(super) points: Vec<RestorePoint>,
     /// The replication factor in the lost cluster.
     pub(super) replicas_before: usize,
+    /// The lost cluster's defaults that have become overrides of the topic.
+    pub(super) kept_defaults: ConfigMap,
+    /// The effective `retention.ms`, if records expire by age.
+    pub(super) retention_ms: Option<i64>,
 }
 
 pub(super) struct GroupPlan {
@@ -43,6 +52,8 @@ pub(super) struct GroupPlan {
     pub(super) offsets: Vec<((String, i32), i64, String)>,
     /// Number of offsets that were beyond the restored end of their partition.
     pub(super) lowered: usize,
+    /// Whether the group may have committed offsets in transactions, whose output may not have been uploaded.
+    pub(super) is_transactional: bool,
     /// Why the coordinator has rejected the offsets.
     pub(super) refusal: Option<String>,
 }
@@ -56,16 +67,18 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Plans the restore into a cluster with `nodes` nodes.
+    /// Plans the restore into the cluster `new`, which has `nodes` nodes.
     pub(super) fn new(
         bucket: &Bucket,
         mut source: Source,
+        new: &Source,
         nodes: usize,
         takes_over: bool,
     ) -> Result<Self, Failure> {
         let offsets = source.offsets(bucket)?;
         let state = &source.state;
-        let default_policy = state.cluster_configs().get("log.cleanup.policy");
+        let (lost_defaults, differing) = (defaults::of_lost(&source), defaults::differing(&source, new));
+        let default_policy = lost_defaults.get("cleanup.policy");
         let compacts_by_default =
             default_policy.map_or(bucket.cluster.compacts_by_default, |policy| is_compacting(policy));
         let all = state.topics().values().filter(|topic| !topic.is_internal());
@@ -83,7 +96,10 @@ impl Plan {
         let mut found = workers::for_each("reading partitions", &partitions, || (), find)?.into_iter();
         let mut topics = Vec::new();
         for (topic, kind) in all {
-            let (points, terms): (Vec<_>, Vec<_>) = found.by_ref().take(topic.partitions.len()).unzip();
+            let (points, starts, terms): (Vec<RestorePoint>, Vec<_>, Vec<_>) =
+                found.by_ref().take(topic.partitions.len()).collect();
+            // The objects that an incomplete backup leaves out are the last copy of their keys, so they are never deleted.
+            let takes_over = takes_over && (kind != Kind::Compacted || points.iter().all(is_complete));
             let mut origins = state
                 .store()
                 .restored
@@ -98,22 +114,28 @@ impl Plan {
                 below_term: Term(term.0.saturating_add(TERM_INCREASE)),
                 is_owned: takes_over,
             });
-            let start = |point: &RestorePoint| {
-                PartitionStart::new(
-                    point.log_start,
-                    &point.list.as_ref().map(ObjectList::to_bytes).unwrap_or_default(),
-                )
-            };
+            let mut kept_defaults = differing.clone();
+            kept_defaults.retain(|name, _| {
+                !topic.configs.contains_key(name) && (kind != Kind::Local || !source.defaults.is_empty())
+            });
+            // A tiered topic ignores a default that compacts, and cannot have such an override.
+            if let Some(policy) = kept_defaults.get_mut("cleanup.policy").filter(|_| kind == Kind::Tiered) {
+                *policy = if policy.contains("delete") { "delete" } else { "" }.to_owned();
+            }
+            let value = |name: &str| topic.configs.get(name).or(lost_defaults.get(name));
+            let expires = value("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+            let retention_ms =
+                value("retention.ms").and_then(|ms| ms.parse().ok()).filter(|ms| expires && *ms >= 0);
             let replicas_before =
                 topic.partitions.iter().map(|partition| partition.target().len()).max().unwrap_or(1);
             let item = TopicToRestore {
                 id: topic.id,
                 name: topic.name.to_string(),
-                configs: (*topic.configs).clone(),
+                configs: (*topic.configs).clone().into_iter().chain(kept_defaults.clone()).collect(),
                 replicas: replicas_before.min(nodes),
-                state: RestoredTopic { origins, partitions: points.iter().map(start).collect() },
+                state: RestoredTopic { origins, partitions: starts },
             };
-            topics.push(TopicPlan { item, kind, points, replicas_before });
+            topics.push(TopicPlan { item, kind, points, replicas_before, kept_defaults, retention_ms });
         }
         Ok(Self { groups: groups(&offsets, &topics), offsets_wall_ms: offsets.wall_ms, topics, source })
     }
@@ -132,22 +154,28 @@ fn kind_of(topic: &Topic, compacts_by_default: bool) -> Kind {
     }
 }
 
-/// Returns a partition's restore point, and the highest term of its objects.
+pub(super) fn is_complete(point: &RestorePoint) -> bool {
+    point.missing.is_empty() && point.skipped.is_none()
+}
+
+/// Returns a partition's restore point, its initial state, and the highest term of its objects.
 fn find_point(
     bucket: &Bucket,
     source: &Source,
     topic: &Topic,
     kind: Kind,
     index: i32,
-) -> Result<(RestorePoint, Term), Failure> {
+) -> Result<(RestorePoint, PartitionStart, Term), Failure> {
     if kind == Kind::Local {
         return Ok(Default::default());
     }
     let restored = source.state.store().restored.get(&topic.id).map(|restored| &**restored);
     let directory = Directory { topic_id: *topic.id.as_bytes(), partition: index };
     let place = PartitionDirectory { bucket, cluster: &source.cluster_id, directory, restored };
-    let mut listing = place.list()?;
+    let (mut listing, history) = place.list()?;
     let term = listing.objects.keys().map(|key| key.id.term).max().unwrap_or_default();
+    history.select(&mut listing);
+    let mut cut = Vec::new();
     // If the lost cluster was itself restored, its source may have uploaded more since. Those objects hold
     // other records at the same offsets.
     if let Some(start) = restored.and_then(|restored| restored.partitions.get(usize::try_from(index).ok()?)) {
@@ -156,18 +184,59 @@ fn find_point(
             place.cluster_of(key) == source.cluster_id || (key.id <= list.last() && key.next <= list.end())
         });
         listing.start = listing.start.max(start.log_start);
+        cut.extend(start.cut_transactions());
     }
-    Ok((
-        RestorePoint::find(&listing, kind == Kind::Compacted, &mut |key, size| place.footer(key, size))?,
-        term,
-    ))
+    let point = match kind {
+        Kind::Compacted => find_verified(&place, listing)?,
+        _ => RestorePoint::find(&listing, false, &mut |key, size| place.footer(key, size))?,
+    };
+    // The metadata's backup may be a few seconds older than the first transaction.
+    let newest_ms =
+        point.list.as_ref().and_then(|list| list.rows().last()).map(|row| row.retention_timestamp);
+    if source.has_transactions()
+        || newest_ms.is_some_and(|ms| (0..METADATA_LAG_MS).contains(&ms.saturating_sub(source.wall_ms)))
+    {
+        let found = transactions::find_cut(&place, &point, source.number("transaction.max.timeout.ms"))?;
+        let is_new = |new: &&(i64, _, _)| !cut.iter().any(|known: &(i64, _, _)| known.0 == new.0);
+        let new: Vec<_> = found.iter().filter(is_new).copied().collect();
+        cut.extend(new);
+    }
+    let list = point.list.as_ref().map(ObjectList::to_bytes).unwrap_or_default();
+    let start = PartitionStart::new(point.log_start, &list).with_cut_transactions(cut);
+    Ok((point, start, term))
+}
+
+/// Returns the restore point of a compacted partition. Its leader must read every object before it serves any record,
+/// so the objects are verified here, and a corrupt one counts as missing.
+fn find_verified(place: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
+    let (mut verified, mut end) = (BTreeSet::new(), KafkaOffset(0));
+    let read = &mut |key: &_, size| place.footer(key, size);
+    loop {
+        let mut point = RestorePoint::find(&listing, true, read)?;
+        end = end.max(point.skipped.as_ref().map_or(point.end(), |skipped| skipped.end));
+        point.skipped = Some(point.end()..end).filter(|offsets| !offsets.is_empty());
+        let Some(list) = &point.list else { return Ok(point) };
+        let (audit, count) = (Audit::of(list, point.log_start, &listing, read)?, listing.objects.len());
+        // Unlisted objects with the same offsets would hide the gap.
+        let mut gaps: Vec<_> = audit.lost.iter().map(|key| key.from..key.next).collect();
+        gaps.extend(audit.unreadable.iter().map(|run| run.end.plus(-1)..run.end));
+        for row in audit.present.iter().filter(|row| verified.insert(row.key)) {
+            gaps.extend((!place.is_intact(&row.key, row.object_bytes())?).then_some(row.from..row.next()));
+        }
+        listing.objects.retain(|key, _| {
+            key.id > list.last() || !gaps.iter().any(|gap| key.from < gap.end && gap.start < key.next)
+        });
+        if listing.objects.len() == count {
+            return Ok(point);
+        }
+    }
 }
 
 /// Returns the offsets of the restored partitions by group, each at most the end of its partition.
 fn groups(offsets: &Offsets, topics: &[TopicPlan]) -> Vec<GroupPlan> {
     let topics: BTreeMap<&str, &TopicPlan> = topics.iter().map(|topic| (&*topic.item.name, topic)).collect();
     let mut groups = BTreeMap::new();
-    for (key, value) in &offsets.records {
+    for (key, value, is_transactional) in &offsets.records {
         let RecordKey::Offset { group, topic, partition } = key else { continue };
         let planned = topics
             .get(&**topic)
@@ -176,8 +245,15 @@ fn groups(offsets: &Offsets, topics: &[TopicPlan]) -> Vec<GroupPlan> {
         else {
             continue;
         };
-        let new = || GroupPlan { id: group.to_string(), offsets: Vec::new(), lowered: 0, refusal: None };
+        let new = || GroupPlan {
+            id: group.to_string(),
+            offsets: Vec::new(),
+            lowered: 0,
+            is_transactional: false,
+            refusal: None,
+        };
         let plan = groups.entry(group).or_insert_with(new);
+        plan.is_transactional |= is_transactional;
         plan.lowered += usize::from(value.offset > point.end().0);
         plan.offsets.push((
             (topic.to_string(), *partition),

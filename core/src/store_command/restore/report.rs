@@ -10,7 +10,7 @@ use chronik_wal::tiered::{ObjectList, RestorePoint};
 use chronik_wal::types::KafkaOffset;
 use serde_json::{Value, json};
 
-use super::plan::{Kind, Plan, TopicPlan};
+use super::plan::{Kind, Plan, TopicPlan, is_complete};
 use crate::config::cli::RestoreArgs;
 use crate::metadata::controller::restore::RestoreItem;
 use crate::store_command::bucket::Bucket;
@@ -24,11 +24,15 @@ const ALWAYS_GONE: [&str; 3] = [
 
 /// Describes the time since `wall_ms`.
 pub(super) fn age(now_ms: i64, wall_ms: i64) -> String {
-    match now_ms.saturating_sub(wall_ms).max(0) / 1_000 {
-        seconds @ ..120 => format!("{seconds} s ago"),
-        seconds @ ..7_200 => format!("{} min ago", seconds / 60),
-        seconds @ ..172_800 => format!("{} h ago", seconds / 3_600),
-        seconds => format!("{} days ago", seconds / 86_400),
+    format!("{} ago", duration(now_ms.saturating_sub(wall_ms)))
+}
+
+fn duration(ms: i64) -> String {
+    match ms.max(0) / 1_000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
     }
 }
 
@@ -93,7 +97,7 @@ impl TopicPlan {
                     true => add(
                         gap,
                         &format!(
-                            "are missing from the store, so the partition begins at {}",
+                            "are missing from the store or corrupt, so the partition begins at {}",
                             point.log_start
                         ),
                     ),
@@ -111,6 +115,46 @@ impl TopicPlan {
     }
 }
 
+/// Returns what the operator should know about a topic, although nothing is wrong with it.
+fn topic_notes(topic: &TopicPlan, knows_defaults: bool, now_ms: i64) -> Vec<String> {
+    let (name, mut notes) = (&topic.item.name, Vec::new());
+    if !topic.kept_defaults.is_empty() {
+        let configs: Vec<_> =
+            topic.kept_defaults.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let why = if knows_defaults {
+            "this cluster has other defaults than the lost one"
+        } else {
+            "the backup does not say what the lost cluster's defaults were"
+        };
+        notes.push(format!(
+            "{name} gets {}, because {why}; `topic alter` changes that",
+            configs.join(" and ")
+        ));
+    }
+    let is_expired =
+        |newest_ms: &i64| topic.retention_ms.is_some_and(|ms| now_ms.saturating_sub(*newest_ms) > ms);
+    let expired = topic.points.iter().filter_map(newest_record_ms).filter(is_expired).count();
+    notes.extend((expired > 0).then(|| format!("{name}: all records of {expired} partitions are older than its retention.ms, and expire at the next retention check unless `topic alter` raises it")));
+    let cut: usize = topic.item.state.partitions.iter().map(|start| start.cut_transactions().len()).sum();
+    notes.extend((cut > 0).then(|| {
+        format!("{name}: {cut} transactions were uploaded only in part, and are restored as aborted")
+    }));
+    if topic.kind == Kind::Compacted && !topic.points.iter().all(is_complete) {
+        notes.push(format!("{name} is incomplete, so its old objects are never deleted"));
+    }
+    notes
+}
+
+fn notes(plan: &Plan, now_ms: i64) -> Vec<String> {
+    let topics =
+        plan.topics.iter().flat_map(|topic| topic_notes(topic, !plan.source.defaults.is_empty(), now_ms));
+    let groups = plan.groups.iter().filter(|group| group.is_transactional).map(|group| {
+format!("group {} may have committed offsets in transactions whose output was not uploaded; compare it with the newest records of its output topics, and rewind it with `group reset` before it starts", group.id)
+});
+    let heirs = plan.source.heirs.iter().map(|heir| format!("cluster {heir} was restored from the same objects; what it has uploaded since is not restored, and --take-over stops its uploads"));
+    topics.chain(groups).chain(heirs).collect()
+}
+
 fn losses(plan: &Plan) -> Vec<String> {
     let mut gone: Vec<String> = ALWAYS_GONE.map(str::to_owned).into();
     let local = plan.topics.iter().filter(|topic| topic.kind == Kind::Local).count();
@@ -126,7 +170,7 @@ fn losses(plan: &Plan) -> Vec<String> {
     gone
 }
 
-pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs) -> Outcome {
+pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms: i64) -> Outcome {
     let (source, now_ms) = (&plan.source, clock::wall_ms());
     let security = RestoreItem::security_of(&source.state);
     let count = |is: fn(&RestoreItem) -> bool| security.iter().filter(|item| is(item)).count();
@@ -150,7 +194,9 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs) -> Outcom
         .chain(plan.topics.iter().flat_map(TopicPlan::problems))
         .chain(refused)
         .collect();
-    let gone = losses(plan);
+    let (gone, notes) = (losses(plan), notes(plan, now_ms));
+    let transactional: Vec<_> =
+        plan.groups.iter().filter(|group| group.is_transactional).map(|group| &group.id).collect();
 
     let verb = if args.dry_run { "would restore" } else { "restored" };
     let mut text = format!(
@@ -173,16 +219,25 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs) -> Outcom
     let rows: Vec<_> = plan.topics.iter().map(|topic| topic.row(now_ms)).collect();
     text += &table(&["TOPIC", "KIND", "PARTITIONS", "OFFSETS", "SIZE", "NEWEST RECORD"], &rows);
     gone.iter().for_each(|line| _ = writeln!(text, "gone: {line}"));
+    notes.iter().for_each(|line| _ = writeln!(text, "note: {line}"));
     problems.iter().for_each(|line| _ = writeln!(text, "problem: {line}"));
-    text += match args.take_over {
-        true => "the old objects now belong to this cluster, and expire with its retention\n",
-        false => "the old objects are only read, and never deleted (--take-over would change that)\n",
+    text += &match args.take_over {
+        true => format!(
+            "the old objects {} to this cluster, which deletes none of them for {}; until then, another new cluster can be restored with --from {}/{}\n",
+            if args.dry_run { "would belong" } else { "now belong" },
+            duration(grace_ms),
+            bucket.cluster.url,
+            source.cluster_id
+        ),
+        false => {
+            "the old objects are only read, and never deleted (--take-over would change that)\n".to_owned()
+        }
     };
     let json = json!({
         "from_cluster_id": source.cluster_id, "cluster_id": bucket.cluster.cluster_id, "dry_run": args.dry_run,
         "taken_over": args.take_over, "metadata_saved_ms": source.wall_ms, "offsets_saved_ms": plan.offsets_wall_ms,
         "topics": plan.topics.iter().map(TopicPlan::json).collect::<Vec<_>>(), "groups": plan.groups.len(),
-        "offsets_lowered": lowered, "users": users, "acls": acls, "quotas": quotas, "gone": gone, "problems": problems
-    });
+        "offsets_lowered": lowered, "users": users, "acls": acls, "quotas": quotas, "gone": gone, "problems": problems,
+        "notes": notes, "transactional_groups": transactional, "grace_ms": grace_ms });
     Outcome::new(text, json, problems.is_empty())
 }

@@ -7,12 +7,15 @@ use std::collections::BTreeMap;
 
 use chronik_core_cli::cluster_command::Failure;
 use chronik_net::rt::clock;
-use chronik_wal::tiered::{Backup, FormatError, layout};
+use chronik_wal::tiered::{Backup, FormatError, backup_order, layout};
 use chronik_wal_remote::StoreUrl;
 
 use super::report::age;
+use crate::config::layers::{BrokerLayers, ConfigMap};
+use crate::config::tiering::RESTORE_GRACE;
 use crate::coordinator::records::{OffsetAndMetadata, RecordKey};
 use crate::metadata::image;
+use crate::metadata::names::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::metadata::state::MetadataState;
 use crate::store_command::bucket::Bucket;
 use crate::store_command::workers;
@@ -31,12 +34,17 @@ pub(super) struct Source {
     pub(super) wall_ms: i64,
     /// A line for each backup that could not be used.
     pub(super) faults: Vec<String>,
+    /// The cluster's defaults of the topic configs that decide when records expire. Empty in an older release's backup.
+    pub(super) defaults: ConfigMap,
+    /// The clusters of earlier restores that have taken this one over, one after the other.
+    pub(super) heirs: Vec<String>,
 }
 
 /// The committed offsets of the lost cluster.
 #[derive(Default)]
 pub(super) struct Offsets {
-    pub(super) records: Vec<(RecordKey, OffsetAndMetadata)>,
+    /// Each offset, and whether it may have been committed in a transaction.
+    pub(super) records: Vec<(RecordKey, OffsetAndMetadata, bool)>,
     /// The time of the newest backup.
     pub(super) wall_ms: Option<i64>,
 }
@@ -64,13 +72,36 @@ impl Source {
                 "{cluster} is this cluster; restore into a new cluster with empty data directories"
             )));
         }
-        if let Some(heir) = heir(bucket, cluster)? {
-            return Err(bucket.failure(&format!(
-                "cluster {cluster} was taken over by cluster {heir}; restore from {url}/{heir}"
-            )));
+        let mut source = Self::read(bucket, cluster)?
+            .ok_or_else(|| bucket.failure(&format!("it has no metadata backup of a cluster {cluster}")))?;
+        while let Some(heir) = heir(bucket, source.heirs.last().map_or(cluster, String::as_str))?
+            .filter(|heir| heir != cluster && !source.heirs.contains(heir))
+        {
+            if !is_in_grace_period(bucket, &heir)? {
+                return Err(bucket.failure(&format!("cluster {cluster} was taken over by cluster {heir}, which may have deleted its objects since; restore from {url}/{heir}")));
+            }
+            source.heirs.push(heir);
         }
-        Self::read(bucket, cluster)?
-            .ok_or_else(|| bucket.failure(&format!("it has no metadata backup of a cluster {cluster}")))
+        Ok(source)
+    }
+
+    /// Returns the cluster-wide dynamic configs.
+    pub(super) fn layers(&self) -> BrokerLayers {
+        BrokerLayers { cluster: self.state.cluster_configs().clone(), ..BrokerLayers::default() }
+    }
+
+    /// Returns a broker config as the cluster had it, including the value in its node files if the backup has that.
+    pub(super) fn number(&self, name: &'static str) -> i64 {
+        self.defaults
+            .get(name)
+            .cloned()
+            .or_else(|| self.layers().effective(name))
+            .and_then(|value| value.parse().ok())
+            .unwrap_or(i64::MAX)
+    }
+
+    pub(super) fn has_transactions(&self) -> bool {
+        self.state.topic(TRANSACTION_STATE).is_some()
     }
 
     /// Finds the only other cluster in the store that has topics and was not taken over.
@@ -100,21 +131,44 @@ impl Source {
         )))
     }
 
-    fn read(bucket: &Bucket, cluster: &str) -> Result<Option<Self>, Failure> {
+    pub(super) fn read(bucket: &Bucket, cluster: &str) -> Result<Option<Self>, Failure> {
         let (directory, mut faults) = (format!("{cluster}/{}", layout::METADATA), Vec::new());
         let Some(backup) = newest(bucket, &directory, bucket.list(&directory)?, &mut faults)? else {
             return if faults.is_empty() { Ok(None) } else { Err(bucket.failure(&faults.join("; "))) };
         };
         let state = image::decode(backup.parts.first().map_or(&[], |part| part))
             .map_err(|error| bucket.failure(&format!("{directory}: {error}")))?;
-        Ok(Some(Self { cluster_id: cluster.to_owned(), state, wall_ms: backup.wall_ms, faults }))
+        let lines = String::from_utf8_lossy(backup.parts.get(1).map_or(&[], |part| part));
+        let defaults = lines
+            .lines()
+            .filter_map(|line| line.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        Ok(Some(Self {
+            cluster_id: cluster.to_owned(),
+            state,
+            wall_ms: backup.wall_ms,
+            faults,
+            defaults,
+            heirs: Vec::new(),
+        }))
     }
 
     /// Reads the newest backup of each partition of `__consumer_offsets`.
     pub(super) fn offsets(&mut self, bucket: &Bucket) -> Result<Offsets, Failure> {
         let directory = format!("{}/{}", self.cluster_id, layout::OFFSETS);
         let mut partitions: BTreeMap<String, Vec<(String, u64)>> = BTreeMap::new();
-        for (name, bytes) in bucket.list(&directory)? {
+        // Without the topic, the only backups of this history are those that are newer than the metadata's.
+        let metadata = bucket.list(&format!("{}/{}", self.cluster_id, layout::METADATA))?;
+        let generation = |name: &str| layout::parse_backup(name).map_or(0, |id| id.generation());
+        let current = metadata
+            .iter()
+            .map(|(name, _)| generation(name))
+            .max()
+            .filter(|_| self.state.topic(CONSUMER_OFFSETS).is_none());
+        for (name, bytes) in
+            bucket.list(&directory)?.into_iter().filter(|(name, _)| Some(generation(name)) >= current)
+        {
             partitions
                 .entry(name.split('/').next().unwrap_or_default().to_owned())
                 .or_default()
@@ -134,9 +188,12 @@ impl Source {
             self.faults.extend(faults);
             let Some(backup) = backup else { continue };
             offsets.wall_ms = offsets.wall_ms.max(Some(backup.wall_ms));
-            for record in backup.parts.chunks_exact(2) {
+            let (records, flags) = backup.parts.as_chunks::<2>();
+            for (number, record) in records.iter().enumerate() {
+                let is_transactional =
+                    flags.first().map_or(self.has_transactions(), |flags| flags.get(number) != Some(&0));
                 let decoded = RecordKey::decode(&record[0])
-                    .and_then(|key| Ok((key, OffsetAndMetadata::decode(&record[1])?)));
+                    .and_then(|key| Ok((key, OffsetAndMetadata::decode(&record[1])?, is_transactional)));
                 offsets
                     .records
                     .push(decoded.map_err(|error| bucket.failure(&format!("{directory}: {error}")))?);
@@ -154,6 +211,19 @@ fn heir(bucket: &Bucket, cluster: &str) -> Result<Option<String>, Failure> {
     Ok(Some(heir).filter(|heir| *heir != bucket.cluster.cluster_id))
 }
 
+/// Returns whether a restored cluster has not begun to delete the objects that it has taken over.
+fn is_in_grace_period(bucket: &Bucket, cluster: &str) -> Result<bool, Failure> {
+    let path = format!("{cluster}/{}", layout::RESTORED);
+    let Some(bytes) = bucket.size(&path)? else {
+        // The operator may have removed the directory of a failed attempt.
+        return Ok(bucket.size(&format!("{cluster}/{}", layout::IDENTITY))?.is_none());
+    };
+    let restored_ms = Backup::decode(&bucket.read(&path, 0..bytes.min(BACKUP_BYTES_MAX))?)
+        .map_or(i64::MAX, |restore| restore.wall_ms);
+    let grace_ms = Source::read(bucket, cluster)?.map_or(i64::MAX, |source| source.number(RESTORE_GRACE));
+    Ok(clock::wall_ms() < restored_ms.saturating_add(grace_ms))
+}
+
 /// Reads the newest valid backup among `names`, and adds a line to `faults` for each newer one.
 fn newest(
     bucket: &Bucket,
@@ -161,7 +231,10 @@ fn newest(
     mut names: Vec<(String, u64)>,
     faults: &mut Vec<String>,
 ) -> Result<Option<Backup>, Failure> {
-    names.sort_unstable();
+    let ids: Vec<_> = names.iter().filter_map(|(name, _)| layout::parse_backup(name)).collect();
+    names.sort_by_cached_key(|(name, _)| {
+        layout::parse_backup(name).map(|id| backup_order(id, ids.iter().copied()))
+    });
     for (name, bytes) in names.iter().rev() {
         let path = format!("{directory}/{name}");
         match Backup::decode(&bucket.read(&path, 0..BACKUP_BYTES_MAX.min(*bytes))?) {

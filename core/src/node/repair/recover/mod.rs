@@ -29,7 +29,8 @@ use uuid::Uuid;
 
 use super::prefix::{Prefix, TERM_INCREASE};
 use super::{Repair, RepairError, load_identity, shard_of};
-use crate::metadata::command::{Command, MetadataReplica, Replica};
+use crate::config::tiering::READ_ONLY;
+use crate::metadata::command::{Command, ConfigScope, MetadataReplica, Replica};
 use crate::metadata::image;
 
 use crate::metadata::state::MetadataState;
@@ -104,6 +105,11 @@ impl Recovery<'_> {
         &self.survey
     }
 
+    /// Returns whether the node has an object store, which it may only read after the recovery.
+    pub(crate) fn uses_store(&self) -> bool {
+        self.identity.uses_store
+    }
+
     /// Carries out the recovery.
     ///
     /// # Errors
@@ -168,6 +174,11 @@ impl Recovery<'_> {
             self.survey.damaged.push((metadata_identity().directory_name(), reason.clone()));
         }
         let peer = remove_other_nodes(&mut state, &self.identity);
+        if self.uses_store() {
+            // The original cluster may still be running, and needs its objects (core/docs/safety.md, rule 37).
+            let changes = [(READ_ONLY.to_owned(), Some("true".to_owned()))].into();
+            apply(&mut state, &Command::ChangeConfigs { scope: ConfigScope::Cluster, changes });
+        }
         let last_term = prefix.last_term();
         prefix.become_sole_voter(peer);
         let mut group = prefix.state;

@@ -1,0 +1,89 @@
+//! The only way in which a shard deletes objects (core/docs/safety.md, rule 37). Runs on the shard.
+//!
+//! Invariant: a deletion is sent only after a check of the store's owner that began after the deletion was requested
+//! (`tiering/identity.rs`), and never within the grace period after a restore.
+
+use chronik_core_config::tiering::restore_grace_ms;
+use chronik_wal::tiered::{Garbage, Selection, StoreRequest};
+use chronik_wal::types::RaftGroupId;
+
+use super::StoreOwner;
+use crate::context::ShardContext;
+use crate::tiering::Task;
+
+/// Why objects may be deleted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reason {
+    /// This shard has uploaded the object, and its entry will never take effect. The records are still on disk.
+    NeverListed,
+    /// The objects are below the committed log start, or a committed entry has cleared their list.
+    Garbage(Garbage),
+    /// A user has deleted the topic.
+    TopicDeleted,
+    /// This number of newer backups is stored.
+    NewerBackups(usize),
+}
+
+/// A deletion that waits for the check.
+#[derive(Debug)]
+pub(crate) struct Deletion {
+    pub(crate) group: RaftGroupId,
+    pub(crate) task: Task,
+    /// The object, or the directory.
+    pub(crate) path: String,
+    reason: Reason,
+}
+
+/// What the latest check has found, as far as other components need it.
+#[derive(Debug, Default)]
+pub(crate) struct Ownership {
+    /// The cluster's generation, or 0 if it has none yet.
+    pub(crate) generation: u64,
+    /// Whether the store is known to belong to another cluster, or is read-only.
+    pub(crate) is_lost: bool,
+    /// The Unix time in milliseconds at which the cluster was found to be an older copy.
+    pub(crate) rolled_back_ms: Option<i64>,
+    /// The Unix time in milliseconds at which `cluster restore` ended.
+    pub(crate) restored_ms: Option<i64>,
+    /// The deletions that wait for the next check.
+    pub(crate) waiting: Vec<Deletion>,
+}
+
+impl ShardContext {
+    /// Requests a deletion. Its result goes to `task`.
+    pub(crate) fn delete_objects(&mut self, group: RaftGroupId, task: Task, path: String, reason: Reason) {
+        self.remote.ownership.waiting.push(Deletion { group, task, path, reason });
+    }
+
+    /// Returns whether a path is in the directory of a cluster from which this one was restored.
+    pub(crate) fn is_inherited(&self, path: &str) -> bool {
+        !path.starts_with(&self.own_path(""))
+    }
+
+    /// Returns whether the records in a directory are kept, so that an operator can repeat a restore.
+    pub(crate) fn is_in_grace_period(&self, directory: &str) -> bool {
+        let Ownership { rolled_back_ms, restored_ms, .. } = self.remote.ownership;
+        let since_ms = rolled_back_ms.max(restored_ms.filter(|_| self.is_inherited(directory)));
+        since_ms.is_some_and(|since_ms| {
+            self.now.wall_ms < since_ms.saturating_add(restore_grace_ms(&self.snapshot.layers))
+        })
+    }
+
+    /// Sends a deletion whose check has succeeded. Gives it back during a grace period.
+    pub(crate) fn send_deletion(&mut self, deletion: Deletion) -> Option<Deletion> {
+        if matches!(deletion.reason, Reason::Garbage(_) | Reason::TopicDeleted)
+            && self.is_in_grace_period(&deletion.path)
+        {
+            return Some(deletion);
+        }
+        let Deletion { group, task, path, reason } = deletion;
+        let request = match reason {
+            Reason::NeverListed => StoreRequest::Delete(path),
+            Reason::Garbage(garbage) => StoreRequest::Sweep(path, Selection::Garbage(garbage)),
+            Reason::TopicDeleted => StoreRequest::Sweep(path, Selection::AllButLast(0)),
+            Reason::NewerBackups(kept) => StoreRequest::Sweep(path, Selection::AllButLast(kept)),
+        };
+        self.ask_store(StoreOwner::Task(group, task), request);
+        None
+    }
+}

@@ -1,0 +1,62 @@
+//! Records a partition's log start and its current history in the store ([`History`]). Runs on the leader's shard.
+//!
+//! ORDER: the marker is stored before the leader uploads or deletes an object, and before DeleteRecords is
+//! acknowledged. A restore therefore brings back neither deleted records nor an abandoned history.
+
+use chronik_wal::tiered::{History, ObjectList, StoreError, StoreRequest};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
+
+use super::{RETRY_MS, Task};
+use crate::context::ShardContext;
+use crate::remote::StoreOwner;
+
+/// The marker state of one partition.
+#[derive(Debug, Default)]
+pub(super) struct Marker {
+    /// The generation and the log start of the stored marker.
+    stored: (u64, KafkaOffset),
+    /// The time of the next attempt; `u64::MAX` during one.
+    next_at_ms: u64,
+}
+
+impl Marker {
+    /// Stores a marker if one is due. Returns whether the current generation has one.
+    pub(super) fn proceed(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) -> bool {
+        let partition = &context.partitions[&group];
+        let wanted = (context.remote.ownership.generation, partition.log_start);
+        if !context.is_in_store(partition) {
+            return true;
+        }
+        if wanted != self.stored && self.next_at_ms <= context.now.mono_ms {
+            let (directory, empty) = (partition.directory(), ObjectList::default());
+            let path = match context.generation_of(group) {
+                0 => directory.start_marker(partition.log_start),
+                generation => format!(
+                    "{directory}/{}",
+                    History::of(generation, partition.log_start, partition.objects().unwrap_or(&empty))
+                ),
+            };
+            self.next_at_ms = u64::MAX;
+            context.ask_store(
+                StoreOwner::Task(group, Task::Marker(term, wanted)),
+                StoreRequest::Put(context.own_path(path), Vec::new()),
+            );
+        }
+        wanted.0 == self.stored.0
+    }
+
+    pub(super) fn request_done(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        sent: (u64, KafkaOffset),
+        result: Result<(), StoreError>,
+    ) {
+        if let Err(error) = result {
+            self.next_at_ms = context.now.mono_ms + RETRY_MS;
+            return context.store_failed(group, "upload the log start offset", &error);
+        }
+        (self.stored, self.next_at_ms) = (sent, 0);
+        context.remote.marked_starts.insert(group, sent.1);
+    }
+}
