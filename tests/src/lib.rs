@@ -84,3 +84,13 @@ pub fn panic_text(payload: &dyn std::any::Any) -> &str {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic")
 }
+
+/// Returns the position of `needle`. The C library does the search, which is fast in an unoptimised build too.
+#[must_use]
+pub fn find_bytes(haystack: &[u8], needle: &[u8]) -> Option<usize> {
+    // SAFETY: both pointers are valid for their lengths, and the result is not dereferenced.
+    let found = unsafe {
+        libc::memmem(haystack.as_ptr().cast(), haystack.len(), needle.as_ptr().cast(), needle.len())
+    };
+    (!found.is_null()).then(|| found.addr() - haystack.as_ptr().addr())
+}

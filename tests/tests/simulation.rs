@@ -97,6 +97,19 @@ fn fresh_seeds_of_incidents() {
     });
 }
 
+/// An operator's mistakes that hit all nodes alike, and are then undone.
+#[test]
+fn fresh_seeds_of_mistakes() {
+    let all = [
+        Incident::Denied,
+        Incident::SegmentMissing,
+        Incident::WalMissing,
+        Incident::TakeOver,
+        Incident::AbandonedHistory,
+    ];
+    fresh(FRESH / 2, |seed| RunPlan::with_mistake(seed, all[seed as usize % all.len()]));
+}
+
 /// Write caching, with kills and power cuts just after early acknowledgements.
 #[test]
 fn fresh_seeds_of_outages() {
@@ -382,6 +395,25 @@ fn planted_bugs_of_incidents_are_found() {
             churns: false,
             ..plan(seed)
         });
+    }
+}
+
+/// Bugs that destroy or hide the last copy of records after an operator's mistake.
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_mistakes_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    // Each bug has the seed that is known to detect it.
+    let bugs = [
+        (Bug::UnopenedReplicaDeleted, Incident::Denied, 1),
+        (Bug::UnopenedReplicaDeleted, Incident::SegmentMissing, 1),
+        (Bug::MissingWalIsEmpty, Incident::WalMissing, 0),
+        (Bug::DeletesWithoutOwnership, Incident::TakeOver, 0),
+        (Bug::AbandonedHistoryRestored, Incident::AbandonedHistory, 0),
+    ];
+    for (bug, incident, first) in bugs {
+        find_planted(Planted::Within(bug), first, |seed| RunPlan::with_mistake(seed, incident));
     }
 }
 

@@ -1,5 +1,5 @@
 //! The simulated disk as a node sees it. If the run has a planted bug, this wrapper applies the bug's effect
-//! on the disk.
+//! on the disk. It also records the batches that the node destroys, for `last_copy`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,18 +7,26 @@ use std::sync::Arc;
 
 use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, SimDisk};
 
+use super::last_copy::{Destroyed, is_retired, is_segment};
 use super::setup::Planted;
 
 /// A [`SimDisk`] that skips certain syncs, depending on the planted bug.
+#[derive(Clone)]
 pub struct NodeDisk {
     /// The underlying disk.
     pub inner: SimDisk,
     /// The planted bug.
     pub planted: Option<Planted>,
+    /// A directory whose files the node may not open.
+    pub denied: Option<PathBuf>,
+    /// The batches that were destroyed since the last check.
+    pub destroyed: Destroyed,
 }
 
-struct UnsyncedFile {
+struct NodeFile {
     inner: Arc<dyn DiskFile>,
+    disk: NodeDisk,
+    path: PathBuf,
 }
 
 impl NodeDisk {
@@ -34,8 +42,15 @@ impl NodeDisk {
 
 impl Disk for NodeDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        if self.denied.as_ref().is_some_and(|denied| path.starts_with(denied)) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         let inner = self.inner.open(path, mode)?;
-        if self.leaves_unsynced(path) { Ok(Arc::new(UnsyncedFile { inner })) } else { Ok(inner) }
+        if self.leaves_unsynced(path) || is_segment(path) {
+            Ok(Arc::new(NodeFile { inner, disk: self.clone(), path: path.to_owned() }))
+        } else {
+            Ok(inner)
+        }
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -47,14 +62,19 @@ impl Disk for NodeDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if is_retired(to) {
+            self.destroyed.note(&self.inner, from, 0);
+        }
         self.inner.rename(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.destroyed.note(&self.inner, path, 0);
         self.inner.remove_file(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.destroyed.note(&self.inner, path, 0);
         self.inner.remove_dir_all(path)
     }
 
@@ -75,7 +95,7 @@ impl Disk for NodeDisk {
     }
 }
 
-impl DiskFile for UnsyncedFile {
+impl DiskFile for NodeFile {
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         self.inner.read_at(buf, position)
     }
@@ -97,6 +117,7 @@ impl DiskFile for UnsyncedFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        self.disk.destroyed.note(&self.disk.inner, &self.path, len);
         self.inner.set_len(len)
     }
 
@@ -105,7 +126,7 @@ impl DiskFile for UnsyncedFile {
     }
 
     fn fdatasync(&self) -> io::Result<()> {
-        Ok(())
+        if self.disk.leaves_unsynced(&self.path) { Ok(()) } else { self.inner.fdatasync() }
     }
 
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {

@@ -496,6 +496,10 @@ impl World {
 
     /// Starts the node, possibly with a different shard count, and possibly with a crash during startup.
     pub(super) fn start_node(&mut self, node: usize) -> Result<(), String> {
+        // A mistake may be undone before the start that follows it.
+        if self.plan.incident.is_some() && self.nodes[node].is_up() {
+            return Ok(());
+        }
         if self.plan.reshard && self.phase == Phase::Work && self.rng.random_bool(0.25) {
             self.active_faults.nodes[node].shards = self.rng.random_range(1..=4);
             self.count("another shard count");
@@ -531,6 +535,10 @@ impl World {
                 self.queue.after(100_000, WorldEvent::Start(node));
                 Ok(())
             }
+            Err(_) if self.mistake.is_active => {
+                self.count("start refused");
+                self.check_destroyed(node)
+            }
             Err(why) => Err(format!("node {node} does not start: {why}")),
         }
     }
@@ -557,6 +565,7 @@ impl World {
 
     /// Ends all faults for the rest of the run.
     pub(super) fn faults_end(&mut self) {
+        self.undo_mistake();
         self.active_faults.crashes_left = 0;
         self.network.delay_us_max = 400;
         for node in 0..self.plan.nodes {

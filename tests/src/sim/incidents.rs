@@ -32,6 +32,16 @@ pub enum Incident {
     /// A node starts from an older copy of its disk. It must either catch up, or exit and refuse to start
     /// until its disk is replaced.
     Restore,
+    /// No node may open the files of one partition, until the operator undoes that.
+    Denied,
+    /// Every node lacks the oldest segment of one partition, until the operator puts it back.
+    SegmentMissing,
+    /// Every node lacks the WAL of its last shard, until the operator puts it back.
+    WalMissing,
+    /// Another cluster owns the objects for a while.
+    TakeOver,
+    /// The nodes restart, and the store has objects of a history that was abandoned.
+    AbandonedHistory,
 }
 
 /// Progress of a run's incident.
@@ -65,6 +75,7 @@ impl World {
                 self.incident.backup = Some(self.nodes[node].disk.crash(Survival::SyncedOnly))
             }
             (Incident::Restore, 2, 0) => self.restore(node),
+            (_, 2, 0) => self.make_mistake(incident),
             _ => {}
         }
     }

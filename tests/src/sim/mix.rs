@@ -124,6 +124,21 @@ impl RunPlan {
         Self { tiers: true, store_faults: !seed.is_multiple_of(7), rights: false, ..mixed }
     }
 
+    /// Returns a plan with an operator's mistake, on three nodes or on one.
+    #[must_use]
+    pub fn with_mistake(seed: u64, incident: Incident) -> Self {
+        let nodes = if incident == Incident::AbandonedHistory || seed.is_multiple_of(3) { 1 } else { 3 };
+        let plan = Self {
+            nodes,
+            operations: 800,
+            rights: false,
+            clock_jumps: false,
+            ..Self::with_incident(seed, incident)
+        };
+        let is_in_store = matches!(incident, Incident::TakeOver | Incident::AbandonedHistory);
+        Self { tiers: plan.tiers || is_in_store, store_faults: plan.store_faults && !is_in_store, ..plan }
+    }
+
     /// Returns a three-node plan with features selected by the seed and `incident` as its only fault.
     #[must_use]
     pub fn with_incident(seed: u64, incident: Incident) -> Self {

@@ -22,6 +22,7 @@
 //! - failed writes and syncs
 //! - full, slow or wiped disks, and bit flips in the WAL of a stopped node
 //! - network partitions, paused processes and clock jumps
+//! - an operator's mistakes, on all nodes alike (`mistakes`); `last_copy` checks every deletion
 //! - restarts of a single-node cluster with a different shard count
 //!
 //! Every response must be consistent with all earlier responses to any client (`model`, `answers`). After
@@ -59,10 +60,12 @@ mod finish;
 mod followers;
 mod groups;
 mod incidents;
+mod last_copy;
 mod members;
 mod migrants;
 mod mirrored_groups;
 mod mirrors;
+mod mistakes;
 mod mix;
 mod model;
 mod moved;

@@ -10,7 +10,7 @@
 //! The seed determines all other ordering.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chronik_core::metadata::recency::Freshness;
@@ -33,6 +33,7 @@ use super::caching::WINDOW_MS;
 use super::consumers::renew;
 use super::disk::NodeDisk;
 use super::door::NodeAuth;
+use super::last_copy::Destroyed;
 use super::queue::Queue;
 use super::rights::UserRequest;
 use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
@@ -127,6 +128,10 @@ pub struct Node {
     pub delay_us_max: u64,
     /// No WAL write completes before this time.
     pub stalled_until_us: u64,
+    /// A directory whose files the node may not open.
+    pub denied: Option<PathBuf>,
+    /// The batches that the node has destroyed since the last check.
+    pub destroyed: Destroyed,
     caches: bool,
     wal: WalConfig,
     limits: ShardLimits,
@@ -165,6 +170,8 @@ impl Node {
             placed: 0,
             delay_us_max: 400,
             stalled_until_us: 0,
+            denied: None,
+            destroyed: Destroyed::default(),
             caches: plan.caching.is_some(),
             wal,
             limits,
@@ -215,7 +222,7 @@ impl Node {
     pub fn start(&mut self, shards: u16, rng: &mut SmallRng) -> Result<(), String> {
         assert!(self.hosts.is_empty(), "the node is already running");
         self.starts += 1;
-        let disk = NodeDisk { inner: self.disk.clone(), planted: self.planted };
+        let disk = self.node_disk();
         let data = Path::new(DATA);
         let text = |error: &dyn std::fmt::Display| error.to_string();
         let identity = match Identity::load(&disk, data, self.id()).map_err(|error| text(&error))? {
@@ -355,7 +362,7 @@ impl Node {
             }
             Step::WriteTurn(shard, turn) => self.write_turn(shard, turn, rng, told),
             Step::RunJob(shard, id, job) => {
-                let disk = NodeDisk { inner: self.disk.clone(), planted: self.planted };
+                let disk = self.node_disk();
                 let done = job.run(&disk);
                 if self.disk.has_crashed() {
                     return told
@@ -398,6 +405,15 @@ impl Node {
             host.shard.tail_bytes().saturating_sub(beyond)
         };
         self.hosts.iter().map(counted).max().unwrap_or(0)
+    }
+
+    fn node_disk(&self) -> NodeDisk {
+        NodeDisk {
+            inner: self.disk.clone(),
+            planted: self.planted,
+            denied: self.denied.clone(),
+            destroyed: self.destroyed.clone(),
+        }
     }
 
     fn delay(&self, rng: &mut SmallRng) -> u64 {
@@ -524,7 +540,7 @@ impl Node {
         let written = match self.planted {
             Some(Planted::TurnCutShort) => write_short(&self.disk, &turn),
             _ => {
-                let disk = NodeDisk { inner: self.disk.clone(), planted: self.planted };
+                let disk = self.node_disk();
                 write_turn_blocking(&disk, &turn)
             }
         };

@@ -10,7 +10,8 @@ use chronik_core::metadata::image;
 use chronik_core::metadata::snapshot::Snapshot;
 use chronik_core::shard::Partition;
 use chronik_wal::tiered::{
-    Audit, Backup, Directory, Footer, Listing, ObjectKey, ObjectList, RestorePoint, batches_to_replay, layout,
+    Audit, Backup, Directory, Footer, History, Listing, ObjectKey, ObjectList, RestorePoint,
+    batches_to_replay, layout,
 };
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 use rand::Rng;
@@ -53,7 +54,10 @@ impl Store {
     /// Returns the restore point, and the audit of its list.
     fn restore_point(&self, directory: Directory, is_compacted: bool) -> (RestorePoint, Audit) {
         let mut read = |key: &ObjectKey, _| Ok::<_, Infallible>(self.footer(directory, key));
-        let Ok(point) = RestorePoint::find(&self.listing(directory), is_compacted, &mut read);
+        let (mut listing, mut history) = (self.listing(directory), History::default());
+        self.below(&directory.to_string()).for_each(|(name, _)| history.add(name));
+        history.select(&mut listing);
+        let Ok(point) = RestorePoint::find(&listing, is_compacted, &mut read);
         let audit = point.list.as_ref().map(|list| self.audit(directory, list, point.log_start, None));
         (point, audit.unwrap_or_default())
     }
@@ -88,6 +92,9 @@ impl World {
     /// Checks the restore of a random partition, as if all disks were lost now. Then deletes its orphans, by
     /// the list of a random replica.
     pub(super) fn inspect_store(&mut self) -> Result<(), String> {
+        if self.mistake.is_active {
+            return Ok(());
+        }
         let count = self.listed_replicas().count();
         let (chosen, hides_footer) = (self.rng.random_range(0..count.max(1)), self.rng.random_bool(0.3));
         let Some((replica, list)) =
@@ -115,6 +122,9 @@ impl World {
         let (point, audit) = self.store.restore_point(directory, is_compacted);
         if point.end() < needed.end || point.log_start > needed.start {
             return Err(format!("lacks some of the offsets {needed:?}: {point:?}"));
+        }
+        if point.end().0 > self.watch.committed_offset(replica.group) {
+            return Err(format!("has offsets that the partition has never had: {point:?}"));
         }
         if !(audit.lost.is_empty() && audit.unreadable.is_empty() && point.missing.is_empty()) {
             return Err(format!("lists objects that do not exist: {:?}, {point:?}", audit.lost));

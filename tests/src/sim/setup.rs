@@ -323,8 +323,11 @@ pub fn data_setup(
 ) -> DataSetup {
     // A joining node's peer list has the founding nodes and the node itself.
     let listed = (0..founders).chain((number >= founders).then_some(number)).map(peer).collect();
-    let store_configs =
-        [("remote.log.storage.system.enable", "true"), ("remote.list.offsets.request.timeout.ms", "3000")];
+    let store_configs = [
+        ("remote.log.storage.system.enable", "true"),
+        ("remote.list.offsets.request.timeout.ms", "3000"),
+        ("store.restore.grace.ms", "0"),
+    ];
     let store_configs = store_configs.into_iter().filter(|_| limits.tiering.is_some());
     let store_configs = store_configs.map(|(name, value)| (name.to_owned(), value.to_owned()));
     DataSetup {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use chronik_core::shard::{Event, JobId};
-use chronik_wal::tiered::{Selector, StoreError, StoreRequest, StoreResponse, layout};
+use chronik_wal::tiered::{Footer, ObjectKey, Selector, StoreError, StoreRequest, StoreResponse, layout};
 use rand::Rng;
 
 use super::world::{Phase, World, WorldEvent};
@@ -53,6 +53,13 @@ impl Store {
             .range(prefix.clone()..)
             .map_while(move |(path, object)| Some((path.strip_prefix(&prefix)?, object)))
     }
+}
+
+/// Returns whether two objects differ at most in their footers, as an object and its replacement may.
+fn is_same_object(path: &str, before: &[u8], after: &[u8]) -> bool {
+    let has_footer = path.rsplit('/').next().and_then(ObjectKey::parse).is_some();
+    let end = before.len() - Footer::size_at_end(before).filter(|_| has_footer).unwrap_or(0) as usize;
+    before.len() == after.len() && before[..end] == after[..end]
 }
 
 fn unavailable() -> Result<StoreResponse, StoreError> {
@@ -146,6 +153,9 @@ impl World {
 
     /// Returns the result of a request, or else the rule that the request violates.
     fn execute(&mut self, request: StoreRequest) -> Result<Result<StoreResponse, StoreError>, String> {
+        if let StoreRequest::Delete(path) | StoreRequest::Sweep(path, _) = &request {
+            self.check_ownership(path)?;
+        }
         match request {
             StoreRequest::Put(path, body) => {
                 self.count("objects uploaded");
@@ -155,9 +165,10 @@ impl World {
                     self.deleted_topics.values_mut().for_each(|paths| paths.retain(|other| *other != path));
                 }
                 match self.store.objects.insert(path.clone(), body.clone()) {
-                    Some(before) if before != body => {
-                        return Err(format!("{path} was overwritten with other bytes"));
+                    Some(before) if path != layout::OWNER && !is_same_object(&path, &before, &body) => {
+                        return Err(format!("{path} was overwritten with other records"));
                     }
+                    Some(_) if self.store.hidden.remove(&path) => self.count("lost objects replaced"),
                     None if path != layout::IDENTITY && self.store_fault(0.004, "object hidden") => {
                         self.store.hidden.insert(path);
                     }

@@ -67,6 +67,8 @@ pub struct Watch {
     durable: BTreeMap<(RaftGroupId, PeerId), RaftIndex>,
     /// The committed offset of each Raft group, which is the highest high watermark of any of its replicas.
     offsets: BTreeMap<RaftGroupId, i64>,
+    /// The highest local log start offset of any replica of each Raft group.
+    local_starts: BTreeMap<RaftGroupId, i64>,
     /// Number of leader changes.
     pub elections: u64,
     /// Number of times a replica's producer state was compared with the history.
@@ -110,6 +112,12 @@ impl Watch {
         self.offsets.get(&group).copied().unwrap_or(0)
     }
 
+    /// Returns the offset below which the records of a Raft group are deleted or in the object store.
+    #[must_use]
+    pub fn local_start(&self, group: RaftGroupId) -> i64 {
+        self.local_starts.get(&group).copied().unwrap_or(0)
+    }
+
     /// Discards the observed replica states of a process that has exited.
     pub fn node_died(&mut self, node: usize) {
         self.replicas.retain(|(other, _), _| *other != node);
@@ -150,6 +158,8 @@ impl Watch {
             }
             let offset = self.offsets.entry(group).or_insert(0);
             *offset = now.high_watermark.max(*offset);
+            let start = self.local_starts.entry(group).or_insert(0);
+            *start = partition.local_start().0.max(*start);
             // A replica that was removed and added again is a new replica, which starts empty.
             let before = self.replicas.insert((node, group), now).filter(|before| before.peer == now.peer);
             self.check_incarnation(node, disk, shard, group, before.is_none())?;

@@ -133,6 +133,8 @@ pub enum WorldEvent {
     Resume(usize),
     /// The network heals, unless a newer network partition has started.
     Heal(u64),
+    /// The operator undoes a mistake.
+    Undo,
     /// A network event.
     Network(NetEvent),
     /// A request reaches the object store.
@@ -151,6 +153,7 @@ pub struct World {
     pub(super) clients: Clients,
     pub(super) active_faults: ActiveFaults,
     pub(super) incident: Progress,
+    pub(super) mistake: super::mistakes::Mistake,
     pub(super) ledger: Ledger,
     pub(super) movers: TxnProducers,
     pub(super) readers: Readers,
@@ -231,6 +234,7 @@ impl World {
             clients: Clients::new(&mut rng, &plan),
             active_faults: ActiveFaults::new(&plan, &mut rng),
             incident: Progress::default(),
+            mistake: Default::default(),
             ledger: Ledger::default(),
             movers: TxnProducers::default(),
             readers: Readers::default(),
@@ -353,6 +357,10 @@ impl World {
                 self.network_step(event);
                 Ok(())
             }
+            Some(WorldEvent::Undo) => {
+                self.undo_mistake();
+                Ok(())
+            }
             Some(WorldEvent::Store(call)) => self.store_step(call),
             None => Ok(()),
         }
@@ -371,6 +379,7 @@ impl World {
             self.resolve_early_acks(false)?;
         }
         turned.map_or(Ok(()), |shard| self.check_tiered(node, shard))?;
+        self.check_destroyed(node)?;
         for item in told {
             match item {
                 Told::Reply(id, reply) => {
