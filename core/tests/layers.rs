@@ -1,5 +1,5 @@
 //! Checks the claims in the crate's header: modules import only from lower layers, and the files on the
-//! request paths exist.
+//! request paths exist. Also checks which files may delete data.
 
 use std::path::Path;
 
@@ -77,4 +77,58 @@ fn request_paths_in_the_header_name_existing_files() {
             assert!(count <= 2, "{file} is listed {count} times");
         }
     }
+}
+
+/// Returns the source files of the product, without their tests.
+fn sources(directory: &Path) -> Vec<(String, String)> {
+    let paths = directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let read = |path: std::path::PathBuf| match path.extension() {
+        None if path.is_dir() => sources(&path),
+        Some(extension) if extension == "rs" => {
+            let source = std::fs::read_to_string(&path).unwrap();
+            vec![(
+                path.display().to_string(),
+                source.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned(),
+            )]
+        }
+        _ => Vec::new(),
+    };
+    paths.filter(|path| path.file_stem().is_some_and(|stem| stem != "tests")).flat_map(read).collect()
+}
+
+/// Checks that new code cannot destroy data without naming a reason (core/docs/safety.md, rule 37).
+#[test]
+fn only_a_few_files_delete_data() {
+    let calls = [
+        ".remove_file(",
+        "fs::remove_",
+        ".remove_dir_all(",
+        ".set_len(",
+        ".punch_hole(",
+        "StoreRequest::Delete(",
+        "StoreRequest::Sweep(",
+    ];
+    let allowed = [
+        // The functions that take a reason, and the disks below them.
+        "wal/src/disk/",
+        "src/node/sparing_disk.rs",
+        "shard/src/remote/deletions.rs",
+        // `store check --delete-orphans`.
+        "src/store_command/check.rs",
+        // A lock file and an empty marker.
+        "wal/src/lock.rs",
+        "src/node/outdated.rs",
+    ];
+    let all = ["src", "shard/src", "../wal/src", "../raft/src"]
+        .map(|folder| sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)))
+        .concat();
+    let deleting: Vec<_> = all
+        .iter()
+        .filter(|(_, source)| calls.iter().any(|call| source.contains(call)))
+        .map(|(path, _)| path)
+        .collect();
+    assert!(deleting.len() >= allowed.len(), "{deleting:?}");
+    let wrong: Vec<_> =
+        deleting.iter().filter(|path| !allowed.iter().any(|part| path.contains(part))).collect();
+    assert!(wrong.is_empty(), "use wal/src/disk/destroy.rs or remote/deletions.rs in {wrong:?}");
 }

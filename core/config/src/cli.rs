@@ -147,7 +147,8 @@ pub enum StoreCommand {
     /// Compare the object store with the cluster. Exits with 0 if every object that the cluster needs is
     /// there, otherwise with 1.
     Check(CheckArgs),
-    /// Let a cluster upload and delete objects again after `cluster recover`. Run this only if the original cluster is gone.
+    /// Let a cluster upload and delete objects again after `cluster recover`. Run this only if the original
+    /// cluster is gone.
     TakeOver,
 }
 

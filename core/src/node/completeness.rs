@@ -21,9 +21,9 @@ use crate::shard::topics::{identity as partition_identity, metadata_identity};
 /// A WAL that lacks data which the node has had.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the WAL in {} is missing, incomplete or older than the node's other files: {evidence}. No record was deleted. Put \
-     the right files back, or mount their disk. If they are lost, run `chronik-server log repair`, or replace this \
-     node if its partitions have other replicas (see \"Backup and restore\" in the manual)",
+    "the WAL in {} is missing, incomplete or older than the node's other files: {evidence}. No record was \
+     deleted. Put the right files back, or mount their disk. If they are lost, run `chronik-server log repair`, \
+     or replace this node if its partitions have other replicas (see \"Repair a node\" in the manual)",
     directory.display()
 )]
 pub struct IncompleteWal {

@@ -281,7 +281,9 @@ fn tidy(
     let needed = known.iter().filter(has_checkpoint).map(PartitionIdentity::directory_name).collect();
     let report = sweep_except(disk, &setup.data_dir.join(PARTITIONS), &known, &needed)?;
     for path in &report.stray {
-        tracing::warn!(path = %path.display(), "a directory that belongs to no replica of this node was renamed, and is never deleted");
+        tracing::warn!(path = %path.display(),
+            "a directory that belongs to no replica of this node was renamed, and is never deleted"
+        );
     }
     tracing::debug!(?report, "data directory tidied");
     Ok(())

@@ -238,7 +238,10 @@ fn exit_outdated(disk: &dyn Disk, data_dir: &Path, evidence: &str) -> ! {
 /// Writes the WAL mark. A failure is not fatal, because a node must start and stop on a full disk.
 fn mark_wal(disk: &dyn Disk, wal: &WalConfig, write: WalWriteNumber) {
     if let Err(error) = write_mark(disk, wal, write) {
-        tracing::warn!(%error, "cannot write to wal-marks in the data directory; an older copy of the WAL may go undetected");
+        tracing::warn!(%error,
+            "cannot write to wal-marks in the data directory; an older copy of the WAL may go \
+             undetected"
+        );
     }
 }
 

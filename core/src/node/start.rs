@@ -118,7 +118,7 @@ pub enum StartError {
     #[error("cannot read the node's data: {0}")]
     Open(#[from] OpenError),
     #[error("cannot use the data directory: {0}")]
-    Files(#[from] FilesError),
+    Sweep(#[from] FilesError),
     #[error("cannot start the shards: {0}")]
     Shards(ShardsError),
     #[error("a shard cannot start: {0}")]

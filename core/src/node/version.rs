@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 use chronik_net::peer::handshake;
 use chronik_wal::levels::FORMAT_LEVELS;
+use chronik_wal::recovery::MARK_LEVEL;
 
 use crate::metadata::{command, image};
 
@@ -14,8 +15,8 @@ use crate::metadata::{command, image};
 fn levels() -> impl Iterator<Item = (&'static str, u32, u32)> {
     let peers = ("peer protocol", handshake::VERSION_MIN.into(), handshake::VERSION_MAX.into());
     let metadata = [("metadata record", command::FORMAT_VERSION), ("metadata image", image::IMAGE_VERSION)];
-    let stored = FORMAT_LEVELS.into_iter().chain(metadata).map(|(name, highest)| (name, 1, highest));
-    std::iter::once(peers).chain(stored)
+    let stored = FORMAT_LEVELS.into_iter().chain(metadata).chain([("WAL mark", MARK_LEVEL.into())]);
+    std::iter::once(peers).chain(stored.map(|(name, highest)| (name, 1, highest)))
 }
 
 /// Returns the lines that `chronik-server version` prints.

@@ -17,9 +17,12 @@ use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
 
 use crate::bounded::BoundedConnector;
-use crate::keys::{Keys, S3_OPTIONS};
+use crate::keys::{ENDPOINT, Keys, REGION, S3_OPTIONS, VIRTUAL_HOSTED};
 use crate::operations::Client;
 use crate::{Cloud, Credentials, StoreSettings, StoreUrl};
+
+const NO_CERTIFICATES: &str =
+    "this system has no CA certificates; install the package ca-certificates, or set store.ca_file";
 
 /// Time after which an attempt to connect fails.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +47,7 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
     let credentials = settings.credentials.as_ref().ok_or("store.credentials is not set")?;
     let keys = Keys::read(credentials)?;
     let endpoint = match (&settings.endpoint, cloud) {
-        (None, Cloud::S3) => keys.first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?,
+        (None, Cloud::S3) => keys.first(&ENDPOINT)?,
         (endpoint, _) => endpoint.as_deref(),
     };
     endpoint
@@ -68,10 +71,10 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
     };
     // The HTTP client cannot be built on a system without CA certificates, even if it needs none of them.
     let store = build(true).or_else(|_| {
-let store = build(false)?;
-let needs_none = settings.ca_file.is_some() || endpoint.is_some_and(|url| url.starts_with("http://"));
-needs_none.then_some(store).ok_or_else(|| "this system has no CA certificates; install the package ca-certificates, or set store.ca_file".to_owned())
-});
+        let store = build(false)?;
+        let needs_none = settings.ca_file.is_some() || endpoint.is_some_and(|url| url.starts_with("http://"));
+        needs_none.then_some(store).ok_or_else(|| NO_CERTIFICATES.to_owned())
+    });
     Ok(Client::new(store?, Path::from(prefix.as_str()), None, keys.secrets()))
 }
 
@@ -134,9 +137,7 @@ impl Target<'_> {
         if self.keys.get("AWS_SESSION_TOKEN").is_some() {
             builder = builder.with_token(self.keys.require("AWS_SESSION_TOKEN")?);
         }
-        if let Some(region) =
-            self.settings.region.as_deref().or(self.keys.first(&["AWS_REGION", "AWS_DEFAULT_REGION"])?)
-        {
+        if let Some(region) = self.settings.region.as_deref().or(self.keys.first(&REGION)?) {
             builder = builder.with_region(region);
         }
         // A key id alone would be ignored, and the objects would not be encrypted with it.
@@ -147,12 +148,11 @@ impl Target<'_> {
             let key = name.to_ascii_lowercase().parse().map_err(|error| format!("{name}: {error}"))?;
             builder = builder.with_config(key, self.keys.require(name)?);
         }
-        let is_virtual_hosted =
-            match self.keys.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST").map(str::to_ascii_lowercase).as_deref() {
-                Some("true" | "1" | "yes" | "y" | "on") => true,
-                None | Some("false" | "0" | "no" | "n" | "off") => false,
-                Some(_) => return Err("AWS_VIRTUAL_HOSTED_STYLE_REQUEST must be true or false".to_owned()),
-            };
+        let is_virtual_hosted = match self.keys.get(VIRTUAL_HOSTED).map(str::to_ascii_lowercase).as_deref() {
+            Some("true" | "1" | "yes" | "y" | "on") => true,
+            None | Some("false" | "0" | "no" | "n" | "off") => false,
+            Some(_) => return Err("AWS_VIRTUAL_HOSTED_STYLE_REQUEST must be true or false".to_owned()),
+        };
         builder = builder.with_virtual_hosted_style_request(is_virtual_hosted);
         if let Some(endpoint) = self.endpoint {
             let endpoint =
@@ -192,6 +192,17 @@ impl Target<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn virtual_hosted_addressing_puts_the_bucket_into_the_host_name_once() {
+        for endpoint in ["https://s3.example.com:9000/", "https://logs.s3.example.com:9000"] {
+            assert_eq!(virtual_host(endpoint, "logs").unwrap(), "https://logs.s3.example.com:9000");
+        }
+        assert!(
+            virtual_host("http://127.0.0.1:9000", "logs").is_err()
+                && virtual_host("http://[::1]", "logs").is_err()
+        );
+    }
 
     #[test]
     fn key_files_may_be_environment_files_or_aws_profiles() {

@@ -8,14 +8,10 @@ use chronik_text::file::{self, Latin1};
 
 use crate::Credentials;
 
-/// The variables that locate an S3 bucket.
-const S3_SETTINGS: [&str; 5] = [
-    "AWS_REGION",
-    "AWS_DEFAULT_REGION",
-    "AWS_ENDPOINT_URL_S3",
-    "AWS_ENDPOINT_URL",
-    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
-];
+/// The variables that locate an S3 bucket, each in the order of precedence.
+pub(crate) const REGION: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+pub(crate) const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
+pub(crate) const VIRTUAL_HOSTED: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
 
 /// The variables that are passed to the S3 client as they are. None of them selects a source of credentials.
 pub(crate) const S3_OPTIONS: [&str; 8] = [
@@ -51,11 +47,14 @@ impl Keys {
                 .map_err(|why| format!("store.credentials {}: {why}", path.display()))?,
         );
         // Settings may be in the environment although the keys are in a file.
-        for name in S3_SETTINGS.into_iter().chain(S3_OPTIONS) {
-            let short = keys.get(name.trim_start_matches("AWS_")).map(str::to_owned);
-            if let Some(value) = short.or_else(|| std::env::var(name).ok()) {
-                keys.0.entry(name.to_owned()).or_insert(value);
-            }
+        for names in [&REGION[..], &ENDPOINT, &[VIRTUAL_HOSTED]].into_iter().chain(S3_OPTIONS.chunks(1)) {
+            let in_file = names
+                .iter()
+                .find_map(|name| keys.get(name).or(keys.get(name.trim_start_matches("AWS_"))))
+                .map(str::to_owned);
+            let value =
+                in_file.or_else(|| names.iter().flat_map(std::env::var).find(|value| !value.is_empty()));
+            keys.0.extend(value.map(|value| (names[0].to_owned(), value)));
         }
         Ok(keys)
     }

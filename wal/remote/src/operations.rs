@@ -28,7 +28,8 @@ const REMEDIES: [(&[&str], &str); 6] = [
     ),
     (
         &["CaUsedAsEndEntity"],
-        "the store's certificate is a CA certificate; give the server one with basicConstraints=CA:FALSE, and put that or its issuer in store.ca_file: ",
+        "the store's certificate is a CA certificate; give the server one with \
+         basicConstraints=CA:FALSE, and put that or its issuer in store.ca_file:",
     ),
     (
         &["UnknownIssuer"],

@@ -38,8 +38,8 @@ impl PartitionLog {
         })
     }
 
-    /// Like [`Self::retention_candidate`], for segments that are uploaded up to `tiered_end`. If a segment has a timestamp
-    /// in the future, its age counts from its last append instead, as in Kafka.
+    /// Like [`Self::retention_candidate`], for segments that are uploaded up to `tiered_end`. If a segment
+    /// has a timestamp in the future, its age counts from its last append instead, as in Kafka.
     #[must_use]
     pub fn local_retention_candidate(
         &self,
@@ -69,7 +69,6 @@ impl PartitionLog {
         let mut candidate = None;
         for segment in &self.segments {
             let shape = &segment.shape;
-
             let too_much = shape.log_bytes <= excess;
             if shape.log_bytes == 0 || shape.next_offset > high_watermark || !(is_too_old(shape) || too_much)
             {

@@ -15,7 +15,8 @@ use crate::disk::{Disk, create_dirs_durably, read_file, replace_file, sync_paren
 use crate::shard_wal::WalConfig;
 use crate::types::WalWriteNumber;
 
-const LEVEL: u8 = 1;
+/// The format level of the WAL mark.
+pub const MARK_LEVEL: u8 = 1;
 const FILE_BYTES: usize = 29;
 
 fn directory(config: &WalConfig) -> PathBuf {
@@ -27,7 +28,7 @@ pub(super) fn path(config: &WalConfig) -> PathBuf {
 }
 
 fn encode(config: &WalConfig, write: WalWriteNumber) -> Vec<u8> {
-    let mut bytes = [&[LEVEL][..], &config.identity.directory, &write.0.to_le_bytes()].concat();
+    let mut bytes = [&[MARK_LEVEL][..], &config.identity.directory, &write.0.to_le_bytes()].concat();
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     bytes
 }

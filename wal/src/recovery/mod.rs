@@ -48,7 +48,7 @@ mod reader;
 mod scan;
 
 pub use dump::{DumpError, dump_segment, is_segment};
-pub use mark::write_mark;
+pub use mark::{MARK_LEVEL, write_mark};
 pub use reader::{EntryFrame, EntryReader};
 
 /// Maximum number of slots to read: far more than any WAL size limit allows.
@@ -187,7 +187,8 @@ impl Recovered {
     /// Records such evidence. Every Raft group of the shard may have lost data.
     pub fn mark_incomplete(&mut self, evidence: String) {
         self.incomplete.get_or_insert_with(|| evidence.clone());
-        self.damage.mark_all_corrupt(evidence);
+        self.damage.sound.clear();
+        self.damage.all.get_or_insert(evidence);
     }
 
     /// The result of a recovery without a WAL.

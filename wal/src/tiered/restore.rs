@@ -14,7 +14,6 @@ use super::footer::Footer;
 use super::key::ObjectKey;
 use super::list::ObjectList;
 use super::listing::{Listing, ReadFooter};
-
 use crate::planted::{Bug, is_planted};
 use crate::types::KafkaOffset;
 

@@ -209,7 +209,7 @@ mod tests {
     use std::sync::Arc;
 
     use chronik_wal::disk::SimDisk;
-    use chronik_wal::entry::offset_payload;
+    use chronik_wal::entry::{LogStart, offset_payload};
     use chronik_wal::partition::FileCache;
     use chronik_wal::types::{KafkaOffset, RaftIndex, Term};
 

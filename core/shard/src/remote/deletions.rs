@@ -65,7 +65,8 @@ impl ShardContext {
         let Ownership { rolled_back_ms, restored_ms, .. } = self.remote.ownership;
         let since_ms = rolled_back_ms.max(restored_ms.filter(|_| self.is_inherited(directory)));
         since_ms.is_some_and(|since_ms| {
-            self.now.wall_ms < since_ms.saturating_add(restore_grace_ms(&self.snapshot.layers))
+            since_ms == i64::MAX
+                || self.now.wall_ms.saturating_sub(since_ms).max(0) < restore_grace_ms(&self.snapshot.layers)
         })
     }
 

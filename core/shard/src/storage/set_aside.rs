@@ -37,7 +37,9 @@ impl Storage {
             if context.own_replica(view) == Some(files.successor) && view.replicas.len() > 1 {
                 self.keep_set_aside(partition.name.topic_id, partition.name.index, files.path);
             } else {
-                tracing::warn!(path = %files.path.display(), "the files of an earlier replica are kept; remove them if they are not needed");
+                tracing::warn!(path = %files.path.display(),
+                    "the files of an earlier replica are kept; remove them if they are not needed"
+                );
             }
         }
     }
@@ -45,9 +47,13 @@ impl Storage {
     /// Takes over a directory that was just renamed.
     pub(super) fn keep_set_aside(&mut self, topic: Uuid, index: i32, path: PathBuf) {
         let Some(files) = SetAside::parse(path.clone()) else {
-            return tracing::warn!(path = %path.display(), "the files of another partition were moved aside, and are never deleted");
+            return tracing::warn!(path = %path.display(),
+                "the files of another partition were moved aside, and are never deleted"
+            );
         };
-        tracing::info!(path = %path.display(), "the files of a replaced replica are kept until the new replica is in sync");
+        tracing::info!(path = %path.display(),
+            "the files of a replaced replica are kept until the new replica is in sync"
+        );
         self.set_aside.0.push(Directory { files, topic, index, freed_below: KafkaOffset(0) });
     }
 

@@ -39,6 +39,8 @@ fn damage(rig: &mut Rig) {
         flushed: None,
         entries: Vec::new(),
         in_wal: true,
+        is_foreign: false,
+        leader: Default::default(),
     };
     rig.shard.context.damaged.insert(group, damaged);
 }

@@ -6,6 +6,7 @@ use chronik_wal::disk::sim::SimFaults;
 use chronik_wal::types::RaftGroupId;
 
 use super::*;
+use crate::storage::Removal;
 use crate::{JobOwner, ShardLimits};
 
 #[test]
@@ -117,7 +118,7 @@ fn a_disk_that_was_full_for_a_deleted_partition_is_not_full_any_more() {
     rig.advance(1_000);
     assert!(rig.shard.context.memory.files_are_full);
     rig.disk.set_faults(SimFaults::default());
-    rig.shard.remove_partition(group);
+    rig.shard.remove_partition(group, Removal::TopicDeleted);
     rig.advance(5_000);
     assert!(!rig.shard.context.memory.files_are_full);
 }

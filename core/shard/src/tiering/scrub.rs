@@ -184,13 +184,17 @@ impl Tiering {
         match result {
             Ok(StoreResponse::Size(bytes)) if bytes == row.object_bytes() => pass.advance(),
             Ok(StoreResponse::Done) => {
-                tracing::warn!(topic, partition = index, object = %row.key, "an object was missing from the store or truncated, and was uploaded again");
+                tracing::warn!(topic, partition = index, object = %row.key,
+                    "an object was missing from the store or truncated, and was uploaded again"
+                );
                 pass.advance();
             }
             // The object may have expired while the request was in flight.
             _ if row.next() <= partition.log_start => pass.advance(),
             Ok(_) | Err(StoreError::NotFound) if context.backs_up(partition) => {
-                tracing::warn!(topic, partition = index, object = %row.key, "an object is missing from the store or truncated, so the partition's backup begins again");
+                tracing::warn!(topic, partition = index, object = %row.key,
+                    "an object is missing from the store or truncated, so the partition's backup begins again"
+                );
                 return led.retention.object_lost(row.key.id);
             }
             Ok(_) | Err(StoreError::NotFound) if pass.blocks.is_none() => {

@@ -82,10 +82,10 @@ pub enum RepairError {
     MetadataLost(String),
     /// The corrupt partition has replicas on other nodes.
     #[error(
-        "{0} has replicas on other nodes, and has lost more than its oldest segments, so nothing was changed. If a \
-         majority of its replicas is intact, start the node, which rebuilds it; if the node does not start, replace it \
-         (see \"Backup and restore\" in the manual). Otherwise put the files back, or run `cluster recover --unsafe` on \
-         the node with the best copy"
+        "{0} has replicas on other nodes, and has lost more than its oldest segments, so nothing was changed. \
+         If a majority of its replicas is intact, start the node, which rebuilds it; if the node does not \
+         start, replace it (see \"Repair a node\" in the manual). Otherwise put the files back, or run \
+         `cluster recover --unsafe` on the node with the best copy"
     )]
     HasReplicas(String),
 }

@@ -224,3 +224,14 @@ fn report_is_printed_as_a_table() {
     assert!(lines[1].contains("offsets 1..3 and any later ones"), "{text}");
     assert!(lines[2].contains("--accept-loss"), "{text}");
 }
+
+#[test]
+fn a_newer_metadata_record_is_an_error_and_nothing_is_dropped() {
+    let disk = node_with(1);
+    let mut wal = ShardWal::open(&disk, wal_config(), &mut recovered(&disk)).unwrap();
+    wal.put_entry(RaftGroupId::METADATA, RaftIndex(2), &batch(3, 1, 2, &[b"\x63{}".to_vec()]));
+    flush(&disk, &mut wal);
+    let error = run(&disk, true).unwrap_err().to_string();
+    assert!(error.contains("use the release that wrote it"), "{error}");
+    assert_eq!(recovered(&disk).groups[&RaftGroupId::METADATA].entries.len(), 3);
+}

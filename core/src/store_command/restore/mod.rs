@@ -216,7 +216,8 @@ fn wait_until_served(brokers: &mut Brokers, plan: &Plan, deadline: Deadline) -> 
         if !deadline.pause() {
             let reasons: String = view.warnings().iter().map(|warning| format!("; {warning}")).collect();
             return Err(Failure::NotInTime(format!(
-                "{} partitions are not served yet; everything else is restored; run the command again to wait for them{reasons}",
+                "{} partitions are not served yet; everything else is restored; run the command again to \
+                 wait for them{reasons}",
                 count - served
             )));
         }

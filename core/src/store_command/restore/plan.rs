@@ -98,7 +98,8 @@ impl Plan {
         for (topic, kind) in all {
             let (points, starts, terms): (Vec<RestorePoint>, Vec<_>, Vec<_>) =
                 found.by_ref().take(topic.partitions.len()).collect();
-            // The objects that an incomplete backup leaves out are the last copy of their keys, so they are never deleted.
+            // The objects that an incomplete backup leaves out are the last copy of their keys, so they are
+            // never deleted.
             let takes_over = takes_over && (kind != Kind::Compacted || points.iter().all(is_complete));
             let mut origins = state
                 .store()

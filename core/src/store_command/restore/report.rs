@@ -134,7 +134,12 @@ fn topic_notes(topic: &TopicPlan, knows_defaults: bool, now_ms: i64) -> Vec<Stri
     let is_expired =
         |newest_ms: &i64| topic.retention_ms.is_some_and(|ms| now_ms.saturating_sub(*newest_ms) > ms);
     let expired = topic.points.iter().filter_map(newest_record_ms).filter(is_expired).count();
-    notes.extend((expired > 0).then(|| format!("{name}: all records of {expired} partitions are older than its retention.ms, and expire at the next retention check unless `topic alter` raises it")));
+    if expired > 0 {
+        notes.push(format!(
+            "{name}: all records of {expired} partitions are older than its retention.ms, and expire at the \
+             next retention check unless `topic alter` raises it"
+        ));
+    }
     let cut: usize = topic.item.state.partitions.iter().map(|start| start.cut_transactions().len()).sum();
     notes.extend((cut > 0).then(|| {
         format!("{name}: {cut} transactions were uploaded only in part, and are restored as aborted")
@@ -149,9 +154,18 @@ fn notes(plan: &Plan, now_ms: i64) -> Vec<String> {
     let topics =
         plan.topics.iter().flat_map(|topic| topic_notes(topic, !plan.source.defaults.is_empty(), now_ms));
     let groups = plan.groups.iter().filter(|group| group.is_transactional).map(|group| {
-format!("group {} may have committed offsets in transactions whose output was not uploaded; compare it with the newest records of its output topics, and rewind it with `group reset` before it starts", group.id)
-});
-    let heirs = plan.source.heirs.iter().map(|heir| format!("cluster {heir} was restored from the same objects; what it has uploaded since is not restored, and --take-over stops its uploads"));
+        format!(
+            "group {} may have committed offsets in transactions whose output was not uploaded; compare it \
+             with the newest records of its output topics, and rewind it with `group reset` before it starts",
+            group.id
+        )
+    });
+    let heirs = plan.source.heirs.iter().map(|heir| {
+        format!(
+            "cluster {heir} was restored from the same objects; what it has uploaded since is not restored, \
+             and --take-over stops its uploads"
+        )
+    });
     topics.chain(groups).chain(heirs).collect()
 }
 
@@ -223,7 +237,8 @@ pub(super) fn report(bucket: &Bucket, plan: &Plan, args: &RestoreArgs, grace_ms:
     problems.iter().for_each(|line| _ = writeln!(text, "problem: {line}"));
     text += &match args.take_over {
         true => format!(
-            "the old objects {} to this cluster, which deletes none of them for {}; until then, another new cluster can be restored with --from {}/{}\n",
+            "the old objects {} to this cluster, which deletes none of them for {}; until then, \
+             another new cluster can be restored with --from {}/{}\n",
             if args.dry_run { "would belong" } else { "now belong" },
             duration(grace_ms),
             bucket.cluster.url,

@@ -78,7 +78,10 @@ impl Source {
             .filter(|heir| heir != cluster && !source.heirs.contains(heir))
         {
             if !is_in_grace_period(bucket, &heir)? {
-                return Err(bucket.failure(&format!("cluster {cluster} was taken over by cluster {heir}, which may have deleted its objects since; restore from {url}/{heir}")));
+                return Err(bucket.failure(&format!(
+                    "cluster {cluster} was taken over by cluster {heir}, which may have deleted its objects \
+                     since; restore from {url}/{heir}"
+                )));
             }
             source.heirs.push(heir);
         }

@@ -21,7 +21,6 @@ use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
 use chronik_wal::partition::{PartitionIdentity, PartitionLog};
-
 use chronik_wal::reshard::{RepairedGroup, finish_switch, mend};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
@@ -32,7 +31,6 @@ use super::{Repair, RepairError, load_identity, shard_of};
 use crate::config::tiering::READ_ONLY;
 use crate::metadata::command::{Command, ConfigScope, MetadataReplica, Replica};
 use crate::metadata::image;
-
 use crate::metadata::state::MetadataState;
 use crate::node::outdated;
 use crate::shard::topics::{identity as partition_identity, metadata_identity};
