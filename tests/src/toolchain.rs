@@ -86,7 +86,7 @@ impl Toolchain {
     fn set_up(self) {
         let _guard = lock::acquire(&format!("setup-{}", self.name()));
         match self {
-            Toolchain::Python => set_up_python(),
+            Toolchain::Python => set_up_python("requirements.txt", "python"),
             Toolchain::Java => set_up_java(),
             Toolchain::Registry => set_up_registry(),
             Toolchain::Go => set_up_go(),
@@ -208,6 +208,23 @@ pub fn s3_server() -> PathBuf {
     directory.join("versitygw")
 }
 
+/// Returns the directory with `moto_server`, and with a `python` that has the providers' libraries. They are installed
+/// on first use.
+#[must_use]
+pub fn store_emulators() -> PathBuf {
+    let _guard = lock::acquire("setup-emulators");
+    set_up_python("emulators.txt", "emulators");
+    paths::clients().join("emulators/bin")
+}
+
+/// Returns the emulator of Azure Blob Storage, which is installed on first use.
+#[must_use]
+pub fn azurite() -> PathBuf {
+    let _guard = lock::acquire("setup-azurite");
+    set_up_npm("azurite");
+    paths::clients().join("azurite/node_modules/.bin/azurite-blob")
+}
+
 /// Returns the directory with Helm, kubectl and a Kubernetes control plane, which are downloaded on first use.
 #[must_use]
 pub fn kubernetes() -> PathBuf {
@@ -278,9 +295,10 @@ fn contents(files: &[PathBuf]) -> Vec<u8> {
     files.iter().flat_map(read).collect()
 }
 
-fn set_up_python() {
-    let requirements = paths::client_source("python").join("requirements.txt");
-    let directory = paths::clients().join("python");
+/// Installs the packages that a file in `tests/clients/python` lists, into the virtual environment `name`.
+fn set_up_python(file: &str, name: &str) {
+    let requirements = paths::client_source("python").join(file);
+    let directory = paths::clients().join(name);
     let wanted = contents(std::slice::from_ref(&requirements));
     if up_to_date(&directory, &wanted) {
         return;
@@ -288,9 +306,18 @@ fn set_up_python() {
     let tool = Toolchain::Python;
     let remedy = "install python3 with venv and pip (Debian: python3-venv)";
     tool.run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory), remedy);
-    let mut pip = Command::new(python());
-    pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps", "-r"])
-        .arg(&requirements);
+    let mut pip = Command::new(directory.join("bin/python"));
+    pip.args([
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--disable-pip-version-check",
+        "--no-deps",
+        "--no-compile",
+        "-r",
+    ])
+    .arg(&requirements);
     tool.run(&mut pip, "make sure that pip can reach a package index");
     stamp(&directory, &wanted);
 }
@@ -421,7 +448,7 @@ fn set_up_npm(name: &str) {
         std::fs::copy(file, directory.join(name)).expect("the package files can be copied");
     }
     let mut npm = Command::new("npm");
-    npm.current_dir(&directory).args(["ci", "--no-audit", "--no-fund", "--silent"]);
+    npm.current_dir(&directory).args(["ci", "--no-audit", "--no-fund", "--silent", "--ignore-scripts"]);
     Toolchain::Node.run(&mut npm, "install Node 18 or newer with npm (Debian: nodejs npm)");
     stamp(&directory, &wanted);
 }

@@ -20,7 +20,7 @@ use chronik_tests::documents::{Page, files_below, pages, tables, words};
 use chronik_tests::paths;
 
 /// Number of rules in `core/docs/safety.md`.
-const RULES: usize = 36;
+const RULES: usize = 37;
 
 fn sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();

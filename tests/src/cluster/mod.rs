@@ -243,6 +243,15 @@ impl Cluster {
         self.node_mut(id).kill();
     }
 
+    /// Returns whether a node is not running, also if it has exited by itself.
+    pub fn has_exited(&mut self, id: i32) -> bool {
+        let node = self.node_mut(id);
+        if node.left().is_some() {
+            node.end();
+        }
+        !node.runs()
+    }
+
     /// Pauses a node with SIGSTOP. The process stays alive but does not respond.
     pub fn pause(&mut self, id: i32) {
         self.node(id).signal(libc::SIGSTOP);

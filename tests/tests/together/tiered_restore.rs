@@ -156,7 +156,8 @@ fn a_cluster_whose_disks_are_all_wiped_is_restored_from_the_store() {
     let bucket = directory.path().join("bucket");
     let with_acls = options(bucket.to_str().unwrap())
         .kafka("authorizer.class.name", chronik_core::config::broker::STANDARD_AUTHORIZER)
-        .kafka("super.users", "User:ANONYMOUS");
+        .kafka("super.users", "User:ANONYMOUS")
+        .kafka("store.restore.grace.ms", "0");
     let cluster = Cluster::start_with("tiered-restore", with_acls);
     let mut site = Site { cluster, bucket: bucket.clone(), events: Default::default() };
     let restore = format!("cluster restore --from {}", bucket.display());

@@ -29,7 +29,7 @@ pub(super) fn with_store(options: Options, url: &Path) -> Options {
     quick_flags(url.to_str().unwrap()).iter().fold(options, |options, flag| options.argument(flag))
 }
 
-fn command(broker: &Broker, line: &str) -> String {
+pub(super) fn command(broker: &Broker, line: &str) -> String {
     run(line, Command::new(server_binary()).args(line.split(' ')).args(["-b", &broker.address()]))
 }
 

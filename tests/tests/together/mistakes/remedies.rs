@@ -1,0 +1,175 @@
+//! What the nodes say about a mistake, and the remedies for one that cannot be undone.
+
+use std::process::Command;
+
+use chronik_tests::broker::{Broker, server_binary};
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::lock;
+use chronik_tests::loopdisk::LoopDisk;
+use chronik_tests::process::eventually;
+use chronik_tests::program::run;
+use chronik_tests::records::read_all;
+use chronik_tests::store::{TIMEOUT, files_below};
+use chronik_tests::topics::{create, create_replicated};
+use chronik_tests::transactions::{Writer, position};
+
+use super::site::{RECORDS, Site};
+use super::table::{Fault, copy, remove};
+use crate::tiered_restore::refusal;
+
+fn repair(site: &Site, id: i32) -> String {
+    run(
+        "log repair",
+        Command::new(server_binary())
+            .args(["log", "repair", "--accept-loss", "--data-dir"])
+            .arg(site.cluster.data_dir(id)),
+    )
+}
+
+fn is_set_aside(cluster: &Cluster, id: i32) -> bool {
+    files_below(&cluster.data_dir(id)).iter().any(|path| path.to_str().unwrap().contains("-stray/"))
+}
+
+/// Starts the nodes, which must all exit with a last line that has each of `parts`.
+fn assert_refused(site: &mut Site, parts: &[&str]) {
+    site.spawn();
+    eventually("the nodes exit", FORM_TIMEOUT, || site.running().is_empty());
+    let log = site.cluster.log(1);
+    assert!(parts.iter().all(|part| log.lines().last().unwrap().contains(part)), "{log}");
+}
+
+#[test]
+fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
+    let _machine = lock::machine_shared();
+    let mut site = Site::new(1);
+    for (target, fault, remedy) in [
+        ("data/t-0/oldest.log", Fault::Unreadable, "chown"),
+        ("data/t-0/oldest.raft", Fault::NewerFormat, "use the build that wrote the file"),
+        ("meta.properties", Fault::Missing, "put the file back"),
+        ("wal/1", Fault::Empty, "Put the right files back"),
+    ] {
+        site.reset();
+        let path = site.path(1, target);
+        fault.apply(&path, &path, &path, 0);
+        assert_refused(&mut site, &[path.to_str().unwrap(), remedy]);
+    }
+    // Earlier releases wrote no marks, so only the partitions' files reveal the loss.
+    for is_older in [false, true] {
+        site.reset();
+        site.spawn();
+        eventually("the files have all records", TIMEOUT, || site.on_disk("log").len() as i64 == 2 * RECORDS);
+        site.stop();
+        ["wal-marks", "wal/1"].iter().for_each(|target| remove(&site.path(1, target)));
+        if is_older {
+            copy(&site.saved("older", 1).join("wal/1"), &site.path(1, "wal/1"));
+        }
+        assert_refused(&mut site, &["wal/1 is missing, incomplete or older"]);
+        assert!(repair(&site, 1).contains("offsets 0..14"));
+        site.spawn();
+        site.assert_all_served();
+    }
+}
+
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn replicas_are_rebuilt_only_from_a_leader_and_lost_oldest_segments_are_repaired() {
+    let _machine = lock::machine_shared();
+    let mut site = Site::new(3);
+    // The other replicas elect a leader, but it cannot read its oldest record, so the old files must stay.
+    remove(&site.path(1, "data/t-0/oldest.raft"));
+    let oldest = [2, 3].map(|id| site.path(id, "data/t-0/oldest.log"));
+    oldest.iter().for_each(|path| Fault::FlippedBit.apply(path, path, path, 50));
+    site.spawn();
+    site.cluster.wait("the files are set aside", FORM_TIMEOUT, |cluster| is_set_aside(cluster, 1));
+    std::thread::sleep(super::OBSERVATION);
+    site.kill();
+    assert!(site.on_disk("log").contains(&(0, 0)) && is_set_aside(&site.cluster, 1));
+    (2..).zip(&oldest).for_each(|(id, path)| {
+        copy(&super::resolve(&site.saved("original", id), "data/t-0/oldest.log"), path)
+    });
+    site.spawn();
+    site.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 1));
+    site.assert_all_served();
+
+    site.reset();
+    let mut start = 0;
+    for id in 1..=3 {
+        ["log", "raft", "sidx"]
+            .iter()
+            .for_each(|part| remove(&site.path(id, &format!("data/t-0/oldest.{part}"))));
+        start = site
+            .path(id, "data/t-0/oldest.log")
+            .file_stem()
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .parse::<i64>()
+            .unwrap()
+            .max(start);
+    }
+    site.spawn();
+    assert_eq!(site.wait_served(super::OBSERVATION)[0], None);
+    site.kill();
+    (1..=3).for_each(|id| assert!(repair(&site, id).contains("t-0")));
+    site.cluster.start_all();
+    eventually("the rest is served", FORM_TIMEOUT, || site.served(0, start) == Some(RECORDS));
+    assert_eq!(site.cluster.produce("t", 0, &["new"]).1, RECORDS);
+    site.cluster.wait_in_sync("t", FORM_TIMEOUT);
+}
+
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_replica_is_rebuilt_on_a_disk_that_cannot_hold_it_twice() {
+    let _machine = lock::machine_shared();
+    let Some(disk) = LoopDisk::mount(500) else { return };
+    let mut options =
+        Options::default().fixed_leaders().shards(&[1, 1, 1]).data_dir(1, &disk.path().join("data"));
+    options.settings.push("disk_reserve = \"32MiB\"".to_owned());
+    let mut cluster = Cluster::start_with("rebuild", options);
+    cluster.expect_in_log("corrupt");
+    create_replicated(&mut cluster.connect(1), "t", 1, &[]);
+    (0..130).for_each(|_| drop(cluster.produce("t", 0, &[&"x".repeat(900_000)])));
+    let segment = cluster.data_dir(1).join("data/t-0/00000000000000000000.log");
+    eventually("node 1 has the records", TIMEOUT, || {
+        segment.metadata().is_ok_and(|file| file.len() > 117_000_000)
+    });
+    cluster.stop(1);
+    remove(&segment.with_extension("raft"));
+    let _ = disk.fill(60 << 10);
+    cluster.spawn(1);
+    cluster.wait("the replica is rebuilt", 2 * TIMEOUT, |cluster| {
+        segment.with_extension("raft").exists() && !is_set_aside(cluster, 1)
+    });
+    cluster.wait_in_sync("t", FORM_TIMEOUT);
+    cluster.command("cluster move-leader t 0 1");
+    assert_eq!(read_all(&mut cluster.connect(1), "t", 0).unwrap().len(), 130);
+}
+
+#[test]
+fn no_admin_operation_loses_the_state_of_an_internal_topic() {
+    let _machine = lock::machine_shared();
+    let broker = Broker::start("internal");
+    let mut connection = broker.connect();
+    create(&mut connection, "t", 1, &[]);
+    create(&mut connection, "__share_group_state", 50, &[]);
+    chronik_tests::transactions::find_coordinator(
+        &mut connection,
+        chronik_tests::transactions::GROUP,
+        "group",
+    );
+    let mut writer = Writer::start(&broker, "writer");
+    eventually("the offset is committed", TIMEOUT, || writer.commit_offset("group", "t", 7) == 0);
+    assert_eq!(writer.end(true), 0);
+    for topic in ["__consumer_offsets", "__transaction_state", "__share_group_state"] {
+        for line in
+            ["alter TOPIC --partitions 64", "delete TOPIC", "alter TOPIC --config cleanup.policy=delete"]
+        {
+            let output = refusal(&broker.address(), &format!("topic {}", line.replace("TOPIC", topic)));
+            assert!(output.contains("internal topic"), "{output}");
+        }
+        assert_ne!(chronik_tests::topics::try_delete_records(&mut connection, topic, -1).0, 0);
+    }
+    eventually("the group has its offset", TIMEOUT, || {
+        position(&mut connection, "group", "t", true) == (0, 7)
+    });
+}

@@ -1,0 +1,323 @@
+//! Copies of a cluster that share a store, restores that go wrong, and stores that lose objects (core/docs/safety.md,
+//! rule 37). Each cluster is one node with two shards, and the store is a directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use chronik_tests::broker::{Broker, Options, server_binary};
+use chronik_tests::process::{eventually, soon};
+use chronik_tests::program::run;
+use chronik_tests::records::now_ms;
+use chronik_tests::store::{TIERED, TIMEOUT, files_below, list_offset, objects_below, wait_until_remote};
+use chronik_tests::topics::{alter, create, delete, delete_records};
+use chronik_tests::transactions::{GROUP, Writer, fetch, find_coordinator};
+use chronik_tests::{find_bytes, http, lock, paths};
+use chronik_wal::records::BatchBuilder;
+
+use crate::tiered_restore::refusal;
+use crate::tiered_topics::{command, with_store};
+
+/// Time within which a node would have deleted an object.
+const SWEEP: Duration = Duration::from_secs(3);
+const DAY_MS: i64 = 86_400_000;
+const COMPACTED: [(&str, &str); 2] = [("cleanup.policy", "compact"), ("file.delete.delay.ms", "0")];
+
+struct Site {
+    directory: tempfile::TempDir,
+    _machine: lock::Guard,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self { _machine: lock::machine_shared(), directory: paths::scratch("ownership") }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn start(&self, name: &str, configs: &[(&str, &str)]) -> Broker {
+        let few = [("offsets.topic.num.partitions", "2"), ("transaction.state.log.num.partitions", "2")];
+        let options = few
+            .iter()
+            .chain(configs)
+            .fold(Options::default(), |options, (name, value)| options.kafka(name, value));
+        Broker::start_with(name, with_store(options.data_dir(&self.path(name)), &self.path("bucket")))
+    }
+
+    /// Copies a node's data directory during a restart.
+    fn back_up(&self, broker: &mut Broker, name: &str) {
+        broker.stop_cleanly();
+        run("cp", Command::new("cp").arg("-a").args([broker.data_dir(), self.path(name)]));
+        broker.restart();
+    }
+
+    fn objects(&self) -> Vec<PathBuf> {
+        objects_below(&self.path("bucket")).into_iter().map(|(path, _)| path).collect()
+    }
+
+    /// Returns a file of the store that contains `text`, once there is one.
+    fn uploaded(&self, text: &str) -> PathBuf {
+        let has_text = |path: &PathBuf| {
+            !path.to_str().unwrap().contains('#')
+                && fs::read(path).is_ok_and(|bytes| find_bytes(&bytes, text.as_bytes()).is_some())
+        };
+        let mut found = None;
+        eventually(&format!("{text} is uploaded"), TIMEOUT, || {
+            found = files_below(&self.path("bucket")).into_iter().find(has_text);
+            found.is_some()
+        });
+        found.unwrap()
+    }
+
+    /// Produces one record, and returns the object that it gets.
+    fn upload(&self, broker: &Broker, topic: &str, value: &str) -> PathBuf {
+        produce(broker, topic, value, now_ms());
+        self.uploaded(value)
+    }
+
+    fn restore(&self) -> String {
+        restore_from(&self.path("bucket"))
+    }
+}
+
+fn restore_from(path: &Path) -> String {
+    format!("cluster restore --take-over --from {}", path.display())
+}
+
+fn produce(broker: &Broker, topic: &str, value: &str, timestamp: i64) {
+    let mut builder = BatchBuilder::new();
+    builder.push(timestamp, Some(value.as_bytes()), Some(value.as_bytes()));
+    let batch = builder.build().unwrap();
+    eventually("the record is acknowledged", TIMEOUT, || {
+        broker.connect().produce(topic, 0, batch.clone()).unwrap().error.code() == 0
+    });
+}
+
+fn records(broker: &Broker, topic: &str) -> String {
+    command(broker, &format!("consume {topic} --from beginning --until-end")).trim().replace('\n', " ")
+}
+
+fn wait_for_warning(broker: &Broker, text: &str) {
+    eventually(text, TIMEOUT, || http::get(&broker.admin_address(), "/health").unwrap().1.contains(text));
+}
+
+#[test]
+fn copies_beside_the_running_cluster_delete_nothing() {
+    let site = Site::new();
+    let mut live = site.start("live", &[]);
+    create(&mut live.connect(), "events", 1, &TIERED);
+    let object = site.upload(&live, "events", "value-1");
+    wait_until_remote(&mut live.connect(), "events", 0);
+    ["rescue", "copy"].iter().for_each(|name| site.back_up(&mut live, name));
+    site.upload(&live, "events", "value-2");
+    let mut recover = Command::new(server_binary());
+    recover.args(["cluster", "recover", "--unsafe", "--yes", "--data-dir"]).arg(site.path("rescue"));
+    assert!(run("cluster recover", &mut recover).contains("store take-over"));
+    let (rescue, copy) = (site.start("rescue", &[]), site.start("copy", &[]));
+    for (other, warning) in [(&rescue, "store.read.only"), (&copy, "another copy of this cluster owns")] {
+        assert_eq!(records(other, "events"), "value-1");
+        alter(&mut other.connect(), "events", &[("retention.ms", "1")]);
+        wait_for_warning(other, warning);
+        delete(&mut other.connect(), "events");
+        assert!(refusal(&other.address(), "store check --delete-orphans").contains("not allowed"));
+    }
+    assert!(!soon(SWEEP, || !object.exists()));
+    site.upload(&live, "events", "value-3");
+    assert_eq!(records(&live, "events"), "value-1 value-2 value-3");
+    drop((live, copy));
+    command(&rescue, "store take-over");
+    create(&mut rescue.connect(), "later", 1, &TIERED);
+    site.upload(&rescue, "later", "value-4");
+}
+
+#[test]
+fn a_restore_returns_the_history_after_a_rollback_of_the_disks() {
+    let site = Site::new();
+    let mut broker = site.start("data", &[]);
+    let topics = [("busy", &TIERED[..2]), ("idle", &TIERED), ("table", &COMPACTED)];
+    for (topic, configs) in topics {
+        create(&mut broker.connect(), topic, 1, configs);
+        site.upload(&broker, topic, &format!("{topic}-1"));
+    }
+    site.back_up(&mut broker, "backup");
+    site.back_up(&mut broker, "unused");
+    create(&mut broker.connect(), "abandoned", 1, &[]);
+    command(&broker, "group reset old-readers --topic busy --to 1");
+    for (topic, _) in topics {
+        produce(&broker, topic, "wrong", now_ms());
+        site.upload(&broker, topic, &format!("{topic}-wrong"));
+    }
+    delete_records(&mut broker.connect(), "busy", 3);
+    ["abandoned", "old-readers"].iter().for_each(|text| drop(site.uploaded(text)));
+    drop(broker);
+    let broker = site.start("backup", &[]);
+    ["busy", "table"].iter().for_each(|topic| drop(site.upload(&broker, topic, &format!("{topic}-2"))));
+    create(&mut broker.connect(), "current-topic", 1, &[]);
+    site.uploaded("current-topic");
+    drop(broker);
+    let new = site.start("new", &[]);
+    let report = command(&new, &site.restore());
+    assert!(
+        report.contains("current-topic") && !report.contains("abandoned") && report.contains("offsets: none"),
+        "{report}"
+    );
+    assert_eq!(topics.map(|(topic, _)| records(&new, topic)), ["busy-1 busy-2", "idle-1", "table-1 table-2"]);
+}
+
+#[test]
+fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
+    let site = Site::new();
+    let old = site.start("old", &[("log.retention.ms", "-1")]);
+    create(&mut old.connect(), "history", 1, &TIERED);
+    ["gap", "corrupt"].iter().for_each(|topic| create(&mut old.connect(), topic, 1, &COMPACTED));
+    command(&old, "user add alice --generate");
+    produce(&old, "history", "value-old", now_ms() - 30 * DAY_MS);
+    // Records reach their files, and so the store, at once if they are large.
+    let padding = " ".repeat(300_000);
+    let upload = |topic, number| {
+        (0..2).for_each(|_| produce(&old, topic, &format!("{topic}-{number}{padding}"), now_ms()));
+        site.uploaded(&format!("{topic}-{number}"))
+    };
+    let (gap, corrupt) = (
+        [0, 1, 2, 3, 4, 5].map(|number| upload("gap", number)),
+        [0, 1].map(|number| upload("corrupt", number)),
+    );
+    ["value-old", "alice"].iter().for_each(|text| drop(site.uploaded(text)));
+    let good = [&gap[1], &corrupt[1]].map(|path| (path, fs::read(path).unwrap()));
+    drop(old);
+    fs::remove_file(&gap[1]).unwrap();
+    fs::write(&corrupt[1], [b"#", &good[1].1[1..]].concat()).unwrap();
+    let before = site.objects();
+
+    let first = site.start("first", &[]);
+    let report = refusal(&first.address(), &site.restore());
+    for part in ["problem: gap-0", "problem: corrupt-0", "history gets retention.ms=-1", "for 7 days"] {
+        assert!(report.contains(part), "{report}");
+    }
+    assert!(command(&first, "user list").contains("alice"));
+    assert_eq!(records(&first, "history"), "value-old");
+    delete(&mut first.connect(), "history");
+    assert!(!soon(SWEEP, || before.iter().any(|path| !path.exists())));
+
+    good.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    let second = site.start("second", &[]);
+    command(&second, &restore_from(gap[0].ancestors().nth(3).unwrap()));
+    assert_eq!(
+        ["history", "gap", "corrupt"].map(|topic| records(&second, topic).split_whitespace().count()),
+        [1, 12, 4]
+    );
+    wait_for_warning(&first, "has taken over");
+}
+
+#[test]
+fn a_restore_keeps_transactions_whole_and_deletions_deleted_and_stops_the_old_cluster() {
+    let site = Site::new();
+    let old = site.start("old", &[]);
+    let mut connection = old.connect();
+    ["ledger", "kept"].iter().for_each(|topic| create(&mut connection, topic, 1, &TIERED));
+    create(&mut connection, "erased", 1, &TIERED[..2]);
+    ["secret", "public"].iter().for_each(|value| produce(&old, "erased", value, now_ms()));
+    produce(&old, "kept", "value-kept", now_ms());
+    find_coordinator(&mut connection, GROUP, "pipeline");
+    command(&old, "group reset plain --topic kept --to 1");
+    let [mut one, mut other] = ["one", "other"].map(|id| Writer::start(&old, id));
+    assert_eq!([one.write("ledger", "whole"), one.end(true)], [0; 2]);
+    assert_eq!(
+        [one.write("ledger", "debit"), other.write("ledger", "open"), one.write("ledger", "credit")],
+        [0; 3]
+    );
+    assert_eq!([one.commit_offset("pipeline", "kept", 1), one.end(true)], [0; 2]);
+    let [kept, ..] =
+        ["value-kept", "debit", "public", "pipeline", "__transaction_state"].map(|text| site.uploaded(text));
+    let new = site.start("new", &[]);
+    delete_records(&mut connection, "erased", 1);
+
+    let report = command(&new, &site.restore());
+    assert!(report.contains("group pipeline may have") && !report.contains("group plain"), "{report}");
+    assert_eq!(fetch(&mut new.connect(), "ledger", 2, 10_000), (3, true, vec![2]));
+    assert_eq!(records(&new, "erased"), "public");
+    delete_records(&mut connection, "kept", 1);
+    wait_for_warning(&old, "has taken over");
+    assert!(!soon(SWEEP, || !kept.exists()));
+}
+
+#[test]
+fn lost_objects_and_backups_are_uploaded_again() {
+    let site = Site::new();
+    let mut broker = site.start("old", &[]);
+    create(&mut broker.connect(), "events", 1, &TIERED[..1]);
+    create(&mut broker.connect(), "table", 1, &COMPACTED);
+    produce(&broker, "table", "value-0", now_ms());
+    let objects = ["value-1", "value-2", "value-3"].map(|value| site.upload(&broker, "events", value));
+    [&objects[0], &objects[1], &site.uploaded("value-0")]
+        .iter()
+        .for_each(|path| fs::remove_file(path).unwrap());
+    fs::write(&objects[2], "short").unwrap();
+    fs::remove_dir_all(site.uploaded("\"table\"").parent().unwrap()).unwrap();
+    ["value-0", "value-3", "\"table\""].iter().for_each(|text| drop(site.uploaded(text)));
+    command(&broker, "store check --read");
+    broker.kill();
+    let new = site.start("new", &[]);
+    command(&new, &site.restore());
+    assert_eq!(["table", "events"].map(|topic| records(&new, topic)), ["value-0", "value-1 value-2 value-3"]);
+}
+
+#[test]
+fn restarts_and_future_timestamps_hold_nothing_back() {
+    let site = Site::new();
+    let options = Options::default().kafka("log.retention.check.interval.ms", "200");
+    let mut broker = Broker::start_with(
+        "lag",
+        options.argument(&format!("--store-url={}", site.path("bucket").display())),
+    );
+    create(
+        &mut broker.connect(),
+        "events",
+        1,
+        &[TIERED[0], TIERED[1], ("message.timestamp.after.max.ms", "99999999999")],
+    );
+    produce(&broker, "events", "value-1", now_ms() - 300_000);
+    produce(&broker, "events", "value-2", now_ms() + DAY_MS);
+    site.uploaded("\"events\"");
+    broker.stop_cleanly();
+    fs::rename(site.path("bucket"), site.path("away")).unwrap();
+    broker.restart();
+    eventually("the lag is kept", TIMEOUT, || {
+        http::metric(&broker.admin_address(), "chronik_store_upload_lag_seconds") >= 300.0
+    });
+    fs::rename(site.path("away"), site.path("bucket")).unwrap();
+    wait_until_remote(&mut broker.connect(), "events", 0);
+}
+
+#[test]
+fn uploaded_segments_that_an_operator_has_removed_are_read_from_the_store_after_a_repair() {
+    let site = Site::new();
+    let mut broker = site.start("data", &[]);
+    create(&mut broker.connect(), "events", 1, &[TIERED[0], TIERED[2], ("segment.ms", "1")]);
+    let padding = " ".repeat(2_000);
+    for number in 0..5 {
+        site.upload(&broker, "events", &format!("value-{number}{padding}"));
+        broker.stop_cleanly();
+        broker.restart();
+    }
+    broker.stop_cleanly();
+    fs::remove_file(broker.first_segment("events", 0)).unwrap();
+    let report = run(
+        "log repair",
+        Command::new(server_binary())
+            .args(["log", "repair", "--accept-loss", "--data-dir"])
+            .arg(broker.data_dir()),
+    );
+    assert!(report.contains("offsets 0..5"), "{report}");
+    broker.restart();
+    site.upload(&broker, "events", "value-5");
+    assert_eq!(
+        [-2, -4].map(|timestamp| list_offset(&mut broker.connect(), "events", 0, timestamp).1),
+        [0, 1]
+    );
+    assert_eq!(records(&broker, "events").split_whitespace().count(), 6);
+    command(&broker, "store check --read");
+}
