@@ -63,12 +63,16 @@
 //! - Every queue, wait list and buffer has a named bound.
 
 pub(crate) mod activity;
-pub(crate) mod admin;
+#[doc(hidden)]
+pub mod admin;
 pub mod cli;
 pub(crate) mod client_metrics;
 pub mod cluster_command;
 pub mod config_command;
-pub(crate) mod handlers;
+#[allow(missing_docs)]
+mod former;
+#[doc(hidden)]
+pub mod handlers;
 pub(crate) mod http;
 pub(crate) mod mirror;
 pub mod mirror_command;
@@ -80,8 +84,29 @@ pub(crate) mod web;
 
 pub use chronik_core_cli::console;
 pub use chronik_core_cli::security_command;
-pub use chronik_core_config as config;
 pub use chronik_core_coordinator as coordinator;
-pub use chronik_core_metadata as metadata;
-pub use chronik_core_shard as shard;
-pub(crate) use chronik_core_shard::metrics;
+
+/// The crate `chronik-core-config`.
+pub mod config {
+    pub use chronik_core_config::*;
+
+    pub use crate::former::config::cli;
+}
+
+/// The crate `chronik-core-metadata`.
+pub mod metadata {
+    pub use chronik_core_metadata::*;
+    #[doc(hidden)]
+    pub use chronik_raft::membership;
+}
+
+/// The crate `chronik-core-shard`.
+pub mod shard {
+    pub use chronik_core_shard::*;
+
+    #[doc(hidden)]
+    pub use crate::former::shard::*;
+}
+
+#[doc(hidden)]
+pub use {chronik_core_shard::metrics, cluster_command as cluster, former::partition};

@@ -17,6 +17,9 @@ const LAYERS: &[&[&str]] = &[
     &["console", "security_command", "shard", "metadata", "config", "coordinator", "metrics"],
 ];
 
+/// The module that only re-exports items under their former paths, from every layer.
+const FORMER: &str = "former";
+
 fn layer(module: &str) -> usize {
     LAYERS
         .iter()
@@ -39,9 +42,12 @@ fn check(directory: &Path, module: Option<&str>, wrong: &mut Vec<String>) -> usi
         let module = module.unwrap_or(&stem);
         if path.is_dir() {
             count += check(&path, Some(module), wrong);
-        } else if path.extension().is_some_and(|extension| extension == "rs") && module != "lib" {
+        } else if path.extension().is_some_and(|extension| extension == "rs")
+            && module != "lib"
+            && module != FORMER
+        {
             let source = std::fs::read_to_string(&path).unwrap();
-            for import in imports(&source).filter(|import| *import != module) {
+            for import in imports(&source).filter(|import| ![module, FORMER].contains(import)) {
                 count += 1;
                 if layer(import) <= layer(module) {
                     wrong.push(format!("{}: crate::{import}", path.display()));

@@ -15,7 +15,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core_config::endpoint::Endpoint;
+#[doc(hidden)]
+pub use chronik_core_config::endpoint::Endpoint;
 use chronik_security::acl::Binding;
 use chronik_security::quota::Entity;
 use chronik_security::sasl::Credential;

@@ -20,7 +20,8 @@
 //! - A partition leader in the snapshot is replaced only by a leader of a newer term, and is never erased.
 
 pub mod bootstrap;
-pub(crate) mod chunk_map;
+#[doc(hidden)]
+pub mod chunk_map;
 pub mod client_metrics;
 pub mod command;
 pub mod controller;
@@ -30,7 +31,8 @@ pub(crate) mod groups;
 pub mod image;
 pub mod mirror;
 pub mod names;
-pub(crate) mod placement;
+#[doc(hidden)]
+pub mod placement;
 pub mod producer_ids;
 pub mod recency;
 pub mod requests;
@@ -38,3 +40,9 @@ pub mod security;
 pub mod snapshot;
 pub mod state;
 pub mod store;
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub mod admin {
+    pub use crate::requests::{ControllerReply as AdminReply, ControllerRequest as AdminRequest, Reached};
+}

@@ -48,7 +48,7 @@ pub(super) struct Waiting {
 
 /// The partitions of this shard that are queued for creation.
 #[derive(Debug, Default)]
-pub(super) struct PartitionCreation {
+pub struct PartitionCreation {
     waiting: BTreeMap<RaftGroupId, Waiting>,
     /// The queued replicas that campaign first, in arrival order. Entries that were created in the meantime
     /// are skipped.

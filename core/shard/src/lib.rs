@@ -38,6 +38,8 @@ pub mod controller;
 pub(crate) mod coordinators;
 pub(crate) mod creation;
 mod events;
+#[allow(missing_docs)]
+mod former;
 pub(crate) mod memory;
 pub mod message;
 pub mod metrics;
@@ -73,6 +75,8 @@ use self::coordinators::{AllCoordinators, Asker, MetadataWait};
 use self::creation::PartitionCreation;
 pub use self::events::{Event, Job, JobDone, JobId, Now, Outputs, ShardLimits};
 pub(crate) use self::events::{JobOwner, Timer};
+#[doc(hidden)]
+pub use self::former::*;
 use self::message::{Call, PeerMessage, Reply, Request, TransactionMessage};
 pub use self::partition::Partition;
 use self::remote::StoreOwner;

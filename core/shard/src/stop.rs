@@ -9,7 +9,7 @@ const CLOSINGS_MAX: u32 = 50;
 
 /// The phase of a clean shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Stopping {
+pub enum Stopping {
     /// The shard is running.
     #[default]
     No,

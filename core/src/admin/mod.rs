@@ -24,7 +24,7 @@
 //! Invariants: a scrape never blocks a shard; every response is bounded by a named limit; the endpoint is
 //! available from before recovery until the end of a clean shutdown.
 
-pub mod certificates;
+pub(crate) mod certificates;
 mod client_metrics;
 mod cluster;
 mod collector;
@@ -58,7 +58,7 @@ use chronik_wal::types::NodeId;
 use rustls::ServerConfig;
 
 pub(crate) use self::credentials::Credentials;
-pub use self::protection::Protection;
+pub(crate) use self::protection::Protection;
 use self::request::{Get, Response};
 use crate::client_metrics::ClientMetrics;
 use crate::http::{self, Limits, Server, Site, Visitor};

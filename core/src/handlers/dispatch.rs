@@ -362,3 +362,7 @@ pub fn frame(encoded: Result<ResponseFrame, EncodeError>) -> Outcome {
         }
     }
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::frame_or_close as frame_or_leave;

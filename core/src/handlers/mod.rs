@@ -14,20 +14,20 @@
 //! (`metadata::controller`).
 
 pub mod affinity;
-pub mod authorization;
+pub(crate) mod authorization;
 pub mod cluster;
-pub mod context;
-pub mod data;
+pub(crate) mod context;
+pub(crate) mod data;
 pub mod dispatch;
 pub mod gather;
 pub mod groups;
-pub mod meter;
-pub mod relay;
+pub(crate) mod meter;
+pub(crate) mod relay;
 pub mod service;
-pub mod software;
-pub mod telemetry;
-pub mod transactions;
-pub mod users;
+pub(crate) mod software;
+pub(crate) mod telemetry;
+pub(crate) mod transactions;
+pub(crate) mod users;
 
 use std::collections::BTreeSet;
 
@@ -123,3 +123,7 @@ fn is_up(snapshot: &Snapshot, node: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests;
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use crate::former::handlers::*;

@@ -13,7 +13,9 @@ use chronik_security::tls::{expires_at_s, principal};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
-use super::context::{Connection, HandlerContext};
+#[doc(hidden)]
+pub use super::context::Connection;
+use super::context::HandlerContext;
 use super::dispatch::{self, Done, Outcome, Started};
 use super::groups::modern::delivery;
 use crate::metrics::limits::Limit;
@@ -173,3 +175,7 @@ impl From<Outcome> for connection::Outcome {
         }
     }
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use super::context::{HandlerContext as Broker, resolve, resolve_key, resolve_name};

@@ -21,9 +21,11 @@ mod opening;
 pub mod outdated;
 mod privacy;
 pub mod repair;
-pub(crate) mod shard_task;
+#[doc(hidden)]
+pub mod shard_task;
 mod sparing_disk;
-pub(crate) mod start;
+#[doc(hidden)]
+pub mod start;
 pub mod version;
 mod wal_place;
 
@@ -50,7 +52,8 @@ use crate::config::server::ServerConfig;
 use crate::handlers::context::Connection;
 use crate::mirror::local::Local;
 use crate::mirror::{FetchBudget, Mirrors};
-use crate::runtime::links::Notice;
+#[doc(hidden)]
+pub use crate::runtime::links::Notice;
 use crate::runtime::pump::{MailboxItem, Remaining};
 use crate::security::arrivals::ArrivalRates;
 use crate::web::NodeHandle;
@@ -285,3 +288,7 @@ impl From<ShardsError> for StartError {
         Self::Shards(error)
     }
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use crate::former::peers;

@@ -7,7 +7,7 @@
 
 pub mod job_thread;
 pub mod links;
-mod pace;
+pub(crate) mod pace;
 pub mod pump;
 pub mod router;
 mod turn_file;

@@ -30,6 +30,7 @@ mod every_log;
 mod few_open_files;
 mod field_report_000;
 mod field_report_001;
+#[rustfmt::skip]
 mod first_exports;
 mod first_release;
 mod group_assignors;

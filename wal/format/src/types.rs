@@ -110,3 +110,7 @@ impl LeaderEpoch {
         u64::try_from(self.0).ok().map(Term)
     }
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::{RaftGroupId as GroupId, WalWriteNumber as TurnNumber};

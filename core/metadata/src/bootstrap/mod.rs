@@ -289,3 +289,7 @@ fn list(peers: &[NodeId]) -> String {
 
 #[cfg(test)]
 mod tests;
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::BootstrapStatus as Standing;

@@ -13,16 +13,16 @@ mod acks;
 mod admissions;
 mod commit_waits;
 mod early_acks;
-mod fetch;
+pub(crate) mod fetch;
 mod markers;
 mod mirrored;
-mod offsets;
+pub(crate) mod offsets;
 mod opening;
-mod produce;
+pub(crate) mod produce;
 mod producers;
-mod quorum_check;
+pub(crate) mod quorum_check;
 mod remote_offsets;
-mod waiting_batches;
+pub(crate) mod waiting_batches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -25,7 +25,7 @@ use crate::message::{Acks, ProduceItem};
 
 /// A waiting batch, with its produce request and its index in that request.
 #[derive(Debug)]
-pub(crate) struct WaitingBatch {
+pub struct WaitingBatch {
     pub(super) slice: u64,
     pub(super) place: u32,
     pub(super) acks: Acks,
@@ -40,7 +40,7 @@ impl WaitingBatch {
 
 /// Batches whose Raft groups currently accept no proposals, by Raft group.
 #[derive(Debug, Default)]
-pub(super) struct HeldBatches {
+pub struct HeldBatches {
     groups: BTreeMap<RaftGroupId, VecDeque<WaitingBatch>>,
 }
 

@@ -255,3 +255,7 @@ fn random_uuid(random: &mut SmallRng) -> Uuid {
     random.fill_bytes(&mut bytes);
     uuid::Builder::from_random_bytes(bytes).into_uuid()
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::{ControllerReply as AdminReply, ControllerRequest as AdminRequest};

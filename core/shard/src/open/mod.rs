@@ -304,3 +304,7 @@ impl Shard {
         Ok(())
     }
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::ShardParams as ShardSeed;

@@ -6,10 +6,10 @@
 //! Requests for the controller are returned to [`super::Shard`].
 
 mod balance;
-mod catch_up;
-mod in_sync;
-mod leader_transfer;
-mod membership;
+pub(crate) mod catch_up;
+pub(crate) mod in_sync;
+pub(crate) mod leader_transfer;
+pub(crate) mod membership;
 mod messages;
 mod throttle;
 

@@ -16,8 +16,8 @@ mod ground;
 mod producers;
 mod retention;
 mod set_aside;
-mod wal_recycling;
-mod write_behind;
+pub(crate) mod wal_recycling;
+pub(crate) mod write_behind;
 
 use std::collections::BTreeMap;
 

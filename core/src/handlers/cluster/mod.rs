@@ -1,15 +1,15 @@
 //! DescribeCluster (versions 0 to 2) and ListPartitionReassignments (version 0), served from the metadata
 //! snapshot.
 
-pub mod changes;
-pub mod config_resources;
-pub mod configs;
-pub mod creation;
-pub mod elections;
-pub mod metadata;
-pub mod metadata_changes;
-pub mod settle;
-pub mod topic_partitions;
+pub(crate) mod changes;
+pub(crate) mod config_resources;
+pub(crate) mod configs;
+pub(crate) mod creation;
+pub(crate) mod elections;
+pub(crate) mod metadata;
+pub(crate) mod metadata_changes;
+pub(crate) mod settle;
+pub(crate) mod topic_partitions;
 
 use bytes::Bytes;
 use chronik_net::codec::tags;
@@ -118,3 +118,9 @@ fn ongoing(view: &TopicView, wanted: impl Fn(i32) -> bool) -> Option<OngoingTopi
 
 #[cfg(test)]
 mod tests;
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use crate::shard::controller::quorum::{
+    QuorumMember, QuorumView, describe as describe_quorum, for_version as quorum_for_version,
+};

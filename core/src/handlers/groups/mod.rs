@@ -4,8 +4,8 @@
 //! Runs on the connection's shard. The hash of a group's name selects its partition of `__consumer_offsets`,
 //! and its coordinator runs on the shard that owns that partition.
 
-pub mod find_coordinator;
-pub mod modern;
+pub(crate) mod find_coordinator;
+pub(crate) mod modern;
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -214,3 +214,11 @@ impl<G> FromIterator<G> for Described<G> {
         Self { throttle_time_ms: 0, groups: groups.into_iter().collect() }
     }
 }
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::{
+    DescribeShareOffsetsGroup as AskedStarts, GroupHeartbeatResponse as HeartbeatAnswer,
+    ShareAcknowledgeResponse as ShareAcknowledgeAnswer, ShareFetchResponse as ShareFetchAnswer,
+    StreamsHeartbeatResponse as StreamsAnswer,
+};

@@ -413,3 +413,7 @@ async fn until_reactor_has_run() {
 
 #[cfg(test)]
 mod tests;
+
+// The former names, kept for existing callers.
+#[doc(hidden)]
+pub use self::yield_now as breathe;

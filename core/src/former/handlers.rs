@@ -1,0 +1,59 @@
+//! The former modules of `handlers`. Only re-exports.
+
+pub use crate::handlers::AUTHORIZED_OPERATIONS_OMITTED as OPERATIONS_NOT_ASKED;
+
+pub mod admin {
+    pub use crate::handlers::cluster::metadata_changes::answer;
+}
+
+pub mod configs {
+    pub use crate::handlers::cluster::configs::describe_configs;
+}
+
+pub mod elections {
+    pub use crate::handlers::cluster::elections::elect;
+}
+
+pub mod fetch {
+    pub use crate::handlers::data::fetch::start;
+}
+
+pub mod fetch_session {
+    pub use crate::handlers::data::fetch_session::{
+        PartitionKey, Plan, SessionCache, SessionRequest, Told, TopicKey, Wanted,
+    };
+}
+
+pub mod find_coordinator {
+    pub use crate::handlers::groups::find_coordinator::{FindCoordinatorAnswer, find_coordinator, leaders};
+}
+
+pub mod log_dirs {
+    pub use crate::handlers::data::log_dirs::describe;
+}
+
+pub mod metadata {
+    pub use crate::handlers::cluster::metadata::{
+        BrokerRow, MetadataAnswer, MetadataQuery, TopicKey, TopicRow, TopicSelection, metadata,
+    };
+}
+
+pub mod offsets {
+    pub use crate::handlers::data::offsets::{delete_records, epoch_ends, list};
+}
+
+pub mod produce {
+    pub use crate::handlers::data::produce::{endpoints, start};
+}
+
+pub mod producer_id {
+    pub use crate::handlers::transactions::producer_id::init;
+}
+
+pub mod settle {
+    pub use crate::handlers::cluster::settle::{LEADERS_MAX, LeaderCheck as Look, Step, settle};
+}
+
+pub mod topic_partitions {
+    pub use crate::handlers::cluster::topic_partitions::{describe_topic_partitions, refused};
+}
