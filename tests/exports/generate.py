@@ -124,8 +124,14 @@ def main() -> int:
             print(f"{path}::{name}", file=sys.stderr)
             status = 1
     print(HEADER)
+    checked: set[tuple[str, ...]] = set()
     for (path, macro), names in groups.items():
-        print(textwrap.fill(f"{macro}! {{ {path}: {' '.join(names)} }}", 110, subsequent_indent="    "))
+        # A type has several paths, but its members need only one check.
+        parent = path.rpartition("::")[2]
+        key = (parent if parent[0].isupper() else path, macro, *names)
+        if key not in checked:
+            checked.add(key)
+            print(textwrap.fill(f"{macro}! {{ {path}: {' '.join(names)} }}", 110, subsequent_indent="    "))
     return status
 
 

@@ -42,17 +42,9 @@ methods! { chronik_core::cluster::view::Partition: is_moving is_under_replicated
 fields! { chronik_core::cluster::view::View: cluster_id controller nodes partitions quorum_error }
 methods! { chronik_core::cluster::view::View: counts from moving offline partition read under_replicated up }
 items! { chronik_core::cluster_command: Failure plan recover run view }
-items! { chronik_core::cluster_command::Failure: NotInTime Output Refused Unreachable }
 items! { chronik_core::cluster_command::plan: Drain Move drain grow_internal preferred_first rebalance
     replicate }
-fields! { chronik_core::cluster_command::plan::Drain: moves stuck }
-fields! { chronik_core::cluster_command::plan::Move: index replicas topic }
 items! { chronik_core::cluster_command::view: Member Node Partition View all_topics }
-fields! { chronik_core::cluster_command::view::Member: is_heard is_voter lag raft }
-fields! { chronik_core::cluster_command::view::Node: address is_draining is_up member rack }
-fields! { chronik_core::cluster_command::view::Partition: adding in_sync index is_internal leader removing
-    replicas topic }
-methods! { chronik_core::cluster_command::view::Partition: is_moving is_under_replicated name target }
 fields! { chronik_core::cluster_command::view::View: cluster_id controller is_denied nodes partitions
     quorum_error }
 methods! { chronik_core::cluster_command::view::View: counts eligible from is_drained moving offline partition
@@ -87,7 +79,6 @@ items! { chronik_core::config::cli: COMMAND_CONFIG_VARIABLE CONFIG_VARIABLE Chec
     ClusterArgs ClusterCommand Command KAFKA_CONFIG_VARIABLE LISTENERS_VARIABLE LogCommand PEERS_VARIABLE
     RecoverArgs RepairArgs RestoreArgs SETTINGS SettingName StartArgs StoreAccessArgs StoreArgs StoreCommand }
 fields! { chronik_core::config::cli::CheckArgs: delete_orphans read store topics }
-fields! { chronik_core::config::cli::Cli: command }
 fields! { chronik_core::config::cli::ClientArgs: bootstrap command_config json }
 fields! { chronik_core::config::cli::ClusterArgs: client command timeout }
 items! { chronik_core::config::cli::ClusterCommand: Add Drain Health MoveLeader Rebalance Recover Remove
@@ -227,10 +218,6 @@ items! { chronik_core::coordinator::api: Action AppendError AppendToken CallId G
     GroupResponse RequestKind partition_for_group }
 items! { chronik_core::coordinator::api::Action: Append Reply }
 items! { chronik_core::coordinator::api::AppendError: NotEnoughReplicas NotLeader Storage TimedOut TooLarge }
-fields! { chronik_core::coordinator::api::GroupConfig: initial_rebalance_delay_ms max_session_timeout_ms
-    max_size min_session_timeout_ms offset_metadata_max offsets_commit_timeout_ms
-    offsets_retention_check_interval_ms offsets_retention_ms }
-fields! { chronik_core::coordinator::api::GroupRequest: client_host client_id kind version }
 methods! { chronik_core::coordinator::api::GroupRequest: refused }
 items! { chronik_core::coordinator::api::GroupResponse: DeleteGroups DescribeGroups Heartbeat JoinGroup
     LeaveGroup ListGroups OffsetCommit OffsetDelete OffsetFetch SyncGroup }
@@ -320,10 +307,6 @@ items! { chronik_core::coordinator::transaction::TransactionAnswer: Added Descri
     Producer Refused Verified }
 fields! { chronik_core::coordinator::transaction::TransactionConfig: expiration_check_interval_ms
     id_expiration_ms max_timeout_ms }
-methods! { chronik_core::coordinator::transaction::TransactionCoordinator: activate appended configure
-    deactivate figures handle has_unknown_topics is_active live_records load marker_written
-    names_unknown_topics new next_deadline_ms set_topics take_actions tick topic_deleted unreadable_count
-    views }
 fields! { chronik_core::coordinator::transaction::TransactionFigures: aborted committed oldest_ms open }
 methods! { chronik_core::coordinator::transaction::TransactionFigures: and }
 items! { chronik_core::coordinator::transaction::TransactionOperation: Add Describe End Init List Verify }
@@ -435,7 +418,6 @@ items! { chronik_core::metadata::command::Command: AddPartitions AllocateProduce
     RecordLeader RegisterBroker SetCredential SetFeature UnregisterBroker }
 items! { chronik_core::metadata::command::ConfigScope: Broker ClientMetrics Cluster Group Topic }
 items! { chronik_core::metadata::command::DecodeError: Malformed Newer }
-fields! { chronik_core::metadata::command::Endpoint: host port }
 fields! { chronik_core::metadata::command::MetadataReplica: directory node peer }
 fields! { chronik_core::metadata::command::PartitionAssignment: first_leader group replicas }
 fields! { chronik_core::metadata::command::PartitionPlacement: first_leader group replicas }
@@ -517,7 +499,6 @@ items! { chronik_core::metadata::requests::ControllerRequest: AddVoter AlterConf
     UnregisterBroker UpdateFeatures UseGroups UseKafka44 }
 methods! { chronik_core::metadata::requests::ControllerRequest: CATCH_UP is_catch_up is_of_security parts }
 fields! { chronik_core::metadata::requests::Mutator: client_id knows_refusal user }
-fields! { chronik_core::metadata::requests::Reached: going index replicas }
 items! { chronik_core::metadata::security: CREDENTIALS_MAX PasswordChange SecurityState TokenChange UserKey
     UserResult }
 fields! { chronik_core::metadata::security::PasswordChange: credential key }
@@ -742,38 +723,18 @@ items! { chronik_core::shard::clients::special: EARLIEST EARLIEST_LOCAL EARLIEST
 items! { chronik_core::shard::contact: Contacts }
 items! { chronik_core::shard::controller: AdminReply AdminRequest ControllerHost ControllerReply
     ControllerRequest apply_batch elections formation forward leaders quorum registration }
-items! { chronik_core::shard::controller::AdminReply: AddVoter AlterConfigs AutoCreate CreatePartitions
-    CreateTopics DeleteTopics DescribeQuorum Done IncrementalAlterConfigs NotController Reassign Refused
-    RemoveVoter UnregisterBroker }
-methods! { chronik_core::shard::controller::AdminReply: fail }
-items! { chronik_core::shard::controller::AdminRequest: AddVoter AlterConfigs AutoCreate CompletePlacement
-    CreatePartitions CreateTopics DeleteTopics DescribeQuorum IncrementalAlterConfigs ProducerIds Reassign
-    Register RemoveVoter RenewReplica UnregisterBroker }
 methods! { chronik_core::shard::controller::ControllerHost: greet_first keep new }
-items! { chronik_core::shard::controller::ControllerReply: AddVoter AlterConfigs AlterPasswords AlterQuotas
-    AutoCreate CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteTopics DescribeQuorum Done
-    IncrementalAlterConfigs NotController Reassign Refused RemoveVoter UnregisterBroker UpdateFeatures }
-methods! { chronik_core::shard::controller::ControllerReply: fail }
-items! { chronik_core::shard::controller::ControllerRequest: AddVoter AlterConfigs AlterPasswords AlterQuotas
-    AlterToken AutoCreate CompletePlacement CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteTopics
-    DescribeQuorum IncrementalAlterConfigs Limited ProducerIds Reassign Register RemoveVoter RenewReplica
-    UnregisterBroker UpdateFeatures UseGroups UseKafka44 }
-methods! { chronik_core::shard::controller::ControllerRequest: CATCH_UP is_catch_up is_of_security parts }
 items! { chronik_core::shard::controller::elections: Election Elections }
 fields! { chronik_core::shard::controller::elections::Election: group partition to topic_id }
 items! { chronik_core::shard::controller::forward: Forwards }
 methods! { chronik_core::shard::controller::forward::Forwards: new }
 items! { chronik_core::shard::controller::leaders: KnownLeaders }
 items! { chronik_core::shard::controller::quorum: QuorumMember QuorumView describe for_version }
-fields! { chronik_core::shard::controller::quorum::QuorumMember: directory is_heard is_voter matched node }
-fields! { chronik_core::shard::controller::quorum::QuorumView: commit leader members now_ms term }
 items! { chronik_core::shard::controller::registration: Registration }
 items! { chronik_core::shard::dissemination: Dissemination }
 items! { chronik_core::shard::elections: Election Elections }
-fields! { chronik_core::shard::elections::Election: group partition to topic_id }
 items! { chronik_core::shard::fetch: PendingFetch trim }
 items! { chronik_core::shard::forward: Forwards }
-methods! { chronik_core::shard::forward::Forwards: new }
 items! { chronik_core::shard::handover: Handover }
 items! { chronik_core::shard::hold: Held HeldItem }
 items! { chronik_core::shard::housekeeping: Stopping }
@@ -830,9 +791,6 @@ methods! { chronik_core::shard::message::Request: is_for_controller }
 items! { chronik_core::shard::message::TransactionMessage: Begin End Ended MayBegin }
 items! { chronik_core::shard::metrics: API_KEY_COUNT ApiMetrics Counter LATENCY_BOUNDS_US Latency ShardMetrics
     limits pauses security }
-fields! { chronik_core::shard::metrics::ApiMetrics: latency request_bytes }
-methods! { chronik_core::shard::metrics::Counter: add get set sub }
-methods! { chronik_core::shard::metrics::Latency: counts record sum_us }
 fields! { chronik_core::shard::metrics::ShardMetrics: aborted_transactions apis busy_us bytes_in bytes_out
     cache_losses catch_up_bytes compacted_bytes compactions connections connections_accepted connections_moved
     early_acks fetch_failed fetch_sessions file_bytes heartbeats_at_rest leadership_changes limits
@@ -874,32 +832,17 @@ items! { chronik_core::shard::pace: Pace }
 methods! { chronik_core::shard::pace::Pace: after }
 items! { chronik_core::shard::partition: Partition PartitionName Waiter Waiting append apply early_acks
     in_sync is_compacted producer_limits read sequence_gaps tiered }
-fields! { chronik_core::shard::partition::Partition: applied compacted_everywhere config early_acks epochs
-    fetch_waiters files files_read_at_ms gaps gone group has_been_led high_watermark in_sync is_after_empty
-    lagging_waiters leaderless_since_ms local_waiters log_start members name producers successor_until_ms
-    tiered trimming unkept_bytes unwritten_bytes unwritten_since_ms waiters }
-methods! { chronik_core::shard::partition::Partition: apply batches_in_memory check_append directory
-    fail_waiters find_time_in_memory install is_being_restored is_compacted last_stable_offset local_start
-    move_log_start must_open new objects producers_as_data read read_elsewhere read_follower recover_producers
-    recovered take_waiters wait_applied wait_local write_caching_ms }
-fields! { chronik_core::shard::partition::PartitionName: index topic topic_id }
-fields! { chronik_core::shard::partition::Waiter: index term who }
 items! { chronik_core::shard::partition::Waiting: Coordinator Delete Marker Metadata Produce }
 items! { chronik_core::shard::partition::append: Accepted Checked refusal }
-fields! { chronik_core::shard::partition::append::Accepted: data info log_append_time_ms }
 items! { chronik_core::shard::partition::append::Checked: Append Duplicate InFlight NotAdmitted OutOfSequence
     Refused }
 items! { chronik_core::shard::partition::apply: Applied }
 items! { chronik_core::shard::partition::apply::Applied: Batch LogStart Marker Nothing }
 items! { chronik_core::shard::partition::early_acks: EarlyAcks }
 items! { chronik_core::shard::partition::in_sync: InSync }
-methods! { chronik_core::shard::partition::in_sync::InSync: count nodes }
 items! { chronik_core::shard::partition::read: LeaderLog Reading Source check_epoch }
-fields! { chronik_core::shard::partition::read::LeaderLog: end tail term }
-fields! { chronik_core::shard::partition::read::Reading: at_least_one isolation max_bytes }
 items! { chronik_core::shard::partition::read::Source: Done Files Memory Remote }
 items! { chronik_core::shard::partition::sequence_gaps: Gaps }
-methods! { chronik_core::shard::partition::sequence_gaps::Gaps: are_expected clear close expect may_close }
 items! { chronik_core::shard::partition::tiered: Tiered }
 fields! { chronik_core::shard::partition::tiered::Tiered: index list }
 items! { chronik_core::shard::peers: CatchUp }
@@ -949,49 +892,17 @@ items! { chronik_core::shard::write_behind: WriteBehind }
 items! { chronik_core::store_command: run }
 items! { chronik_core_cli: cluster_command console security_command store_view }
 items! { chronik_core_cli::cluster_command: Failure Outcome access plan progress run table tell view }
-items! { chronik_core_cli::cluster_command::Failure: NotInTime Output Refused Unreachable }
 methods! { chronik_core_cli::cluster_command::Outcome: done new }
 items! { chronik_core_cli::cluster_command::access: of }
 items! { chronik_core_cli::cluster_command::plan: Drain Move drain grow_internal preferred_first rebalance
     replicate }
-fields! { chronik_core_cli::cluster_command::plan::Drain: moves stuck }
-fields! { chronik_core_cli::cluster_command::plan::Move: index replicas topic }
 items! { chronik_core_cli::cluster_command::view: Member Node Partition View all_topics }
-fields! { chronik_core_cli::cluster_command::view::Member: is_heard is_voter lag raft }
-fields! { chronik_core_cli::cluster_command::view::Node: address is_draining is_up member rack }
-fields! { chronik_core_cli::cluster_command::view::Partition: adding in_sync index is_internal leader removing
-    replicas topic }
-methods! { chronik_core_cli::cluster_command::view::Partition: is_moving is_under_replicated name target }
-fields! { chronik_core_cli::cluster_command::view::View: cluster_id controller is_denied nodes partitions
-    quorum_error }
-methods! { chronik_core_cli::cluster_command::view::View: counts eligible from is_drained moving offline
-    partition read under_replicated up }
 items! { chronik_core_cli::console: args consume group produce topic }
 items! { chronik_core_cli::console::args: Bytes Codec ConsumeArgs GroupArgs GroupCommand ProduceArgs TopicArgs
     TopicCommand }
-items! { chronik_core_cli::console::args::Codec: Gzip Lz4 None Snappy Zstd }
-fields! { chronik_core_cli::console::args::ConsumeArgs: client count delimiter format from group partition
-    topic until_end }
-fields! { chronik_core_cli::console::args::GroupArgs: client command }
-items! { chronik_core_cli::console::args::GroupCommand: Delete Describe List Reset }
-fields! { chronik_core_cli::console::args::ProduceArgs: client compression delimiter file from_json header
-    key_separator null partition timeout topic }
-fields! { chronik_core_cli::console::args::TopicArgs: client command }
-items! { chronik_core_cli::console::args::TopicCommand: Alter Create Delete Describe List }
 items! { chronik_core_cli::security_command: acl args init user }
 items! { chronik_core_cli::security_command::args: AclArgs AclCommand InitArgs PasswordArgs ResourceArgs
     RuleArgs SecurityCommand UserArgs UserCommand }
-fields! { chronik_core_cli::security_command::args::AclArgs: client command }
-items! { chronik_core_cli::security_command::args::AclCommand: Add Delete List }
-fields! { chronik_core_cli::security_command::args::InitArgs: data_dir dir host kafka node raft }
-fields! { chronik_core_cli::security_command::args::PasswordArgs: generate password_file write_config }
-fields! { chronik_core_cli::security_command::args::ResourceArgs: cluster delegation_token group prefixed
-    topic transactional_id user_principal }
-fields! { chronik_core_cli::security_command::args::RuleArgs: allow_host allow_principal consumer deny_host
-    deny_principal operation producer resources }
-items! { chronik_core_cli::security_command::args::SecurityCommand: Init }
-fields! { chronik_core_cli::security_command::args::UserArgs: client command }
-items! { chronik_core_cli::security_command::args::UserCommand: Add Delete List Passwd }
 items! { chronik_core_cli::store_view: NodeStore PartitionStore StoreView TopicStore }
 fields! { chronik_core_cli::store_view::NodeStore: cluster_id compacts_by_default deleted endpoint
     is_identified region url warnings }
@@ -1003,615 +914,126 @@ items! { chronik_core_config: broker cli definition endpoint group layers server
     tiering timing topic }
 items! { chronik_core_config::broker: BrokerConfig PARTITIONS_MAX STANDARD_AUTHORIZER check_dynamic
     check_static check_together }
-fields! { chronik_core_config::broker::BrokerConfig: auto_create_topics_enable auto_leader_rebalance_enable
-    connections_max_idle_ms default_replication_factor delegation_token_expiry_time_ms
-    delegation_token_max_lifetime_ms delete_topic_enable fetch_max_bytes
-    follower_fetch_last_tiered_offset_enable follower_replication_throttled_rate
-    group_initial_rebalance_delay_ms group_max_session_timeout_ms group_max_size group_min_session_timeout_ms
-    group_share_max_share_sessions leader_imbalance_check_interval_seconds leader_replication_throttled_rate
-    log_cleaner_backoff_ms log_cleaner_dedupe_buffer_size log_cleaner_enable
-    log_cleaner_io_max_bytes_per_second log_retention_check_interval_ms max_connection_creation_rate
-    max_connections max_connections_per_ip max_incremental_fetch_session_cache_slots
-    max_request_partition_size_limit message_max_bytes min_insync_replicas num_partitions
-    offset_metadata_max_bytes offsets_commit_timeout_ms offsets_retention_check_interval_ms
-    offsets_retention_minutes offsets_topic_num_partitions offsets_topic_replication_factor
-    offsets_topic_segment_bytes producer_id_expiration_ms queued_max_request_bytes queued_max_requests
-    rack_aware_replica_selector remote_fetch_max_wait_ms remote_list_offsets_request_timeout_ms
-    remote_log_manager_copy_max_bytes_per_second remote_log_manager_fetch_max_bytes_per_second
-    replica_lag_time_max_ms sasl_server_max_receive_size share_coordinator_state_topic_num_partitions
-    share_coordinator_state_topic_replication_factor share_coordinator_state_topic_segment_bytes
-    share_coordinator_write_timeout_ms socket_request_max_bytes telemetry_max_bytes transaction_max_timeout_ms
-    transaction_remove_expired_transaction_cleanup_interval_ms transaction_state_log_min_isr
-    transaction_state_log_num_partitions transaction_state_log_replication_factor
-    transaction_state_log_segment_bytes transactional_id_expiration_ms }
-methods! { chronik_core_config::broker::BrokerConfig: resolve }
 items! { chronik_core_config::cli: COMMAND_CONFIG_VARIABLE CONFIG_VARIABLE CheckArgs ClientArgs ClusterArgs
     ClusterCommand KAFKA_CONFIG_VARIABLE LISTENERS_VARIABLE LogCommand PEERS_VARIABLE RecoverArgs RepairArgs
     RestoreArgs SETTINGS SettingName StartArgs StoreAccessArgs StoreArgs StoreCommand }
-fields! { chronik_core_config::cli::CheckArgs: delete_orphans read store topics }
-fields! { chronik_core_config::cli::ClientArgs: bootstrap command_config json }
-fields! { chronik_core_config::cli::ClusterArgs: client command timeout }
-items! { chronik_core_config::cli::ClusterCommand: Add Drain Health MoveLeader Rebalance Recover Remove
-    Restore Status }
-items! { chronik_core_config::cli::LogCommand: Dump Repair }
-fields! { chronik_core_config::cli::RecoverArgs: accept_unsafe data_dir yes }
-fields! { chronik_core_config::cli::RepairArgs: accept_loss data_dir node_id }
-fields! { chronik_core_config::cli::RestoreArgs: dry_run from store take_over }
-fields! { chronik_core_config::cli::SettingName: flag key variable }
-fields! { chronik_core_config::cli::StartArgs: admin advertise advertise_raft allow_everyone_if_no_acl_found
-    config console console_allow_insecure console_hosts console_read_only data_dir disk_reserve
-    election_timeout_ms enforce_acls first_users heartbeat_interval_ms kafka kafka_config listener log
-    log_format memory min_insync_replicas node_id oauth_audience oauth_clock_skew_s oauth_issuer oauth_jwks
-    oauth_subject_claim peer rack raft replication_factor runtime segment_pool set_users_without_tls shards
-    store_ca_file store_credentials store_endpoint store_region store_upload_interval_ms store_url super_users
-    tls_admin tls_by_name tls_certificate tls_console tls_joining tls_key tls_links tls_revoked tls_trusted
-    token_secret wal_dir }
-methods! { chronik_core_config::cli::StartArgs: given }
-fields! { chronik_core_config::cli::StoreAccessArgs: store_ca_file store_credentials store_endpoint }
-fields! { chronik_core_config::cli::StoreArgs: client command }
-items! { chronik_core_config::cli::StoreCommand: Check }
 items! { chronik_core_config::definition: ConfigDefinition ConfigError Importance Kind Support UpdateMode
     Validator split_list }
-fields! { chronik_core_config::definition::ConfigDefinition: default documentation importance kind name remedy
-    server_default support update_mode validator }
-methods! { chronik_core_config::definition::ConfigDefinition: check is_sensitive }
-items! { chronik_core_config::definition::ConfigError: BadValue Contradiction Elsewhere OneBrokerOnly ReadOnly
-    Unknown Unsupported }
-items! { chronik_core_config::definition::Kind: Boolean Class Double Int List Long Password Short String }
-methods! { chronik_core_config::definition::Kind: parse wire_number }
-items! { chronik_core_config::definition::Support: Accepted Honoured Node Unsupported }
-items! { chronik_core_config::definition::UpdateMode: ClusterWide PerBroker ReadOnly }
-items! { chronik_core_config::definition::Validator: Any NonEmpty OneOf Range ThrottledReplicas }
-methods! { chronik_core_config::definition::Validator: parse }
 items! { chronik_core_config::endpoint: Endpoint }
-fields! { chronik_core_config::endpoint::Endpoint: host port }
 items! { chronik_core_config::group: age_ms check_defaults check_group_config check_together number text }
 items! { chronik_core_config::layers: BrokerLayers ConfigMap Source SourcedValue topic_chain topic_value }
-fields! { chronik_core_config::layers::BrokerLayers: broker cluster fixed is_alone members }
-methods! { chronik_core_config::layers::BrokerLayers: chain effective own }
-items! { chronik_core_config::layers::Source: ClientMetrics Default DynamicBroker DynamicDefault Group Static
-    Topic }
-fields! { chronik_core_config::layers::SourcedValue: name source value }
-methods! { chronik_core_config::layers::SourcedValue: in_unit_asked_for }
 items! { chronik_core_config::server: DEFAULT_LISTENER Listener LogFormat Origin Peer SHARDS_MAX ServerConfig
     ServerConfigError console import log_filter mirrors parse_endpoint resolve resolve_all security store }
-fields! { chronik_core_config::server::Listener: advertise bind }
-items! { chronik_core_config::server::LogFormat: Json Text }
-items! { chronik_core_config::server::Origin: Default File Flag Unknown Variable }
-fields! { chronik_core_config::server::Peer: kafka raft }
-fields! { chronik_core_config::server::ServerConfig: admin console data_dir disk_reserve kafka listeners log
-    log_format memory mirrors node_file node_id peers rack raft runtime security segment_pool shards store
-    timing wal_dir }
-fields! { chronik_core_config::server::ServerConfigError: origin problem }
 items! { chronik_core_config::server::console: ConsoleConfig }
-fields! { chronik_core_config::server::console::ConsoleConfig: bind hosts is_default is_read_only
-    requires_login }
 items! { chronik_core_config::server::import: Import import }
-fields! { chronik_core_config::server::import::Import: converted node_file unsupported without_effect }
 items! { chronik_core_config::server::mirrors: SourceConfig reread }
-fields! { chronik_core_config::server::mirrors::SourceConfig: bootstrap command_config }
 items! { chronik_core_config::server::security: AuthorizationConfig LinksConfig LinksMode ListenerLimits
     ListenerSecurity SecurityConfig }
-fields! { chronik_core_config::server::security::AuthorizationConfig: enforce rules }
-fields! { chronik_core_config::server::security::LinksConfig: files joining mode }
-items! { chronik_core_config::server::security::LinksMode: Accept Dial Plain Require }
-fields! { chronik_core_config::server::security::ListenerLimits: connections rate }
-fields! { chronik_core_config::server::security::ListenerSecurity: mapping mechanisms protocol
-    reauthenticate_ms tls }
-fields! { chronik_core_config::server::security::SecurityConfig: admin authorization bearer console
-    first_users limits links listeners sets_users_without_tls token_secret trusted warnings }
 items! { chronik_core_config::server::store: StoreConfig parse_credentials }
-fields! { chronik_core_config::server::store::StoreConfig: settings upload_interval_ms }
 items! { chronik_core_config::size: parse_size }
 items! { chronik_core_config::suggest: nearest }
 items! { chronik_core_config::tables: broker_config broker_configs broker_synonyms client_metrics_config
     client_metrics_configs group_config group_configs is_of_kafka_4_4 topic_config topic_configs }
 items! { chronik_core_config::throttled: ThrottledReplicas }
-items! { chronik_core_config::throttled::ThrottledReplicas: All Listed }
-methods! { chronik_core_config::throttled::ThrottledReplicas: covers read }
 items! { chronik_core_config::tiering: SYSTEM_ENABLE TieringConfig check_change }
-fields! { chronik_core_config::tiering::TieringConfig: deletes_on_disable is_copy_disabled is_enabled
-    local_retention_bytes local_retention_ms }
 items! { chronik_core_config::timing: RaftTiming }
-fields! { chronik_core_config::timing::RaftTiming: election_timeout_ms heartbeat_interval_ms }
-methods! { chronik_core_config::timing::RaftTiming: ELECTION_TIMEOUT_MS_MAX scaled }
 items! { chronik_core_config::topic: Compression MESSAGE_BYTES_MAX MESSAGE_BYTES_MAX_FIRST TopicConfig
     WRITE_CACHING_MS_MAX check_together check_topic_config check_topic_configs is_compacting }
-items! { chronik_core_config::topic::Compression: Gzip Lz4 Producer Snappy Uncompressed Zstd }
-fields! { chronik_core_config::topic::TopicConfig: cleanup_compact cleanup_delete compression
-    delete_retention_ms file_delete_delay_ms flush_messages flush_ms follower_throttled index_interval_bytes
-    leader_throttled max_compaction_lag_ms max_message_bytes min_cleanable_ratio min_compaction_lag_ms
-    min_insync_replicas retention_bytes retention_ms segment_bytes segment_jitter_ms segment_ms
-    takes_dead_letters tiering timestamp_after_max_ms timestamp_before_max_ms timestamp_type write_caching }
-methods! { chronik_core_config::topic::TopicConfig: codec internal_log resolve write_caching_ms }
 items! { chronik_core_coordinator: Action AppendError AppendToken CallId GroupConfig GroupCoordinator
     GroupRequest GroupResponse KnownTopic MemberIdSource Name RequestKind Topics TransactionCoordinator modern
     partition_for_group records report share transaction }
-items! { chronik_core_coordinator::Action: Append Mark Reply Share }
-items! { chronik_core_coordinator::AppendError: NotEnoughReplicas NotLeader Storage TimedOut TooLarge
-    TransactionEnded }
-fields! { chronik_core_coordinator::GroupConfig: initial_rebalance_delay_ms max_session_timeout_ms max_size
-    min_session_timeout_ms offset_metadata_max offsets_commit_timeout_ms offsets_retention_check_interval_ms
-    offsets_retention_ms }
-methods! { chronik_core_coordinator::GroupCoordinator: activate appended committed_offset_records
-    committed_offsets configure deactivate group_counts handle has_strays is_active live_records load
-    names_unknown_topics new next_deadline_ms open_records partition renew reports set_topics share_answered
-    take_actions tick topic_deleted transaction_ended unreadable_count }
-fields! { chronik_core_coordinator::GroupRequest: client_host client_id kind version }
-methods! { chronik_core_coordinator::GroupRequest: of_nobody refused }
-items! { chronik_core_coordinator::GroupResponse: DeleteGroups DescribeGroups Heartbeat JoinGroup LeaveGroup
-    ListGroups Modern OffsetCommit OffsetDelete OffsetFetch SyncGroup TxnOffsetCommit }
-fields! { chronik_core_coordinator::KnownTopic: id name partition_count }
-methods! { chronik_core_coordinator::KnownTopic: has_partition }
-items! { chronik_core_coordinator::RequestKind: DeleteGroups DescribeGroups Heartbeat JoinGroup LeaveGroup
-    ListGroups MirroredCommit Modern OffsetCommit OffsetDelete OffsetFetch SyncGroup TxnOffsetCommit }
-methods! { chronik_core_coordinator::TransactionCoordinator: activate appended configure deactivate figures
-    handle has_unknown_topics is_active live_records load marker_written names_unknown_topics new
-    next_deadline_ms set_topics take_actions tick topic_deleted unreadable_count views }
 items! { chronik_core_coordinator::modern: DEAD_LETTERS_LEVEL DeadLetterSettings Kind Limits Renewal Settings
     ShareSettings StartAt TopicSight TopicVisibility assignors }
-fields! { chronik_core_coordinator::modern::DeadLetterSettings: copies_records creates_topic prefix topic }
-methods! { chronik_core_coordinator::modern::Kind: ALL feature feature_max name }
-items! { chronik_core_coordinator::modern::Kind: Consumer Share Streams }
-fields! { chronik_core_coordinator::modern::Limits: assignment_interval_ms heartbeat_interval_ms members_max
-    session_timeout_ms }
-fields! { chronik_core_coordinator::modern::Renewal: group_id }
-methods! { chronik_core_coordinator::modern::Renewal: of }
-fields! { chronik_core_coordinator::modern::Settings: assignors dead_letters initial_delay_ms limits
-    may_downgrade may_upgrade share standby_count }
-methods! { chronik_core_coordinator::modern::Settings: of }
-fields! { chronik_core_coordinator::modern::ShareSettings: deliveries_max has_dead_letters lock_ms locks_max
-    may_renew reads_committed start_at }
-items! { chronik_core_coordinator::modern::StartAt: Age Earliest Latest }
 items! { chronik_core_coordinator::modern::assignors: Assignor Slot Subscriber Worker sticky }
-items! { chronik_core_coordinator::modern::assignors::Assignor: Range Simple Uniform }
-methods! { chronik_core_coordinator::modern::assignors::Assignor: assign name }
-fields! { chronik_core_coordinator::modern::assignors::Subscriber: had topics }
-fields! { chronik_core_coordinator::modern::assignors::Worker: active process standby }
 items! { chronik_core_coordinator::records: GroupValue MemberValue OffsetAndMetadata Record RecordError
     RecordKey }
-fields! { chronik_core_coordinator::records::GroupValue: generation leader members protocol protocol_type
-    state_timestamp_ms }
-methods! { chronik_core_coordinator::records::GroupValue: decode encode }
-fields! { chronik_core_coordinator::records::MemberValue: assignment client_host client_id group_instance_id
-    member_id rebalance_timeout_ms session_timeout_ms subscription }
-fields! { chronik_core_coordinator::records::OffsetAndMetadata: commit_timestamp_ms expire_timestamp_ms
-    leader_epoch metadata offset topic_id }
-methods! { chronik_core_coordinator::records::OffsetAndMetadata: decode encode }
-fields! { chronik_core_coordinator::records::Record: key timestamp_ms value }
-items! { chronik_core_coordinator::records::RecordError: BadLength BadText Malformed Truncated UnexpectedNull
-    UnknownKey UnknownValueVersion }
-items! { chronik_core_coordinator::records::RecordKey: Group Offset }
-methods! { chronik_core_coordinator::records::RecordKey: decode encode group }
 items! { chronik_core_coordinator::report: CommittedOffset GroupReport }
-fields! { chronik_core_coordinator::report::CommittedOffset: offset partition topic }
-fields! { chronik_core_coordinator::report::GroupReport: id kind member_count offsets offsets_left_out
-    protocol_type state }
 items! { chronik_core_coordinator::share: MEMBER_ID_BYTES_MAX Operation ShareCoordinator ShareKey ShareMessage
     ShareState StoredRun dead_letters window }
-items! { chronik_core_coordinator::share::Operation: DeadLetters Delete End Ensure Read Reset Summary Write }
-methods! { chronik_core_coordinator::share::ShareCoordinator: activate appended deactivate handle is_active
-    knows_all_topics knows_topic live_records load new set_topics take_actions topic_deleted unreadable_count
-    }
-fields! { chronik_core_coordinator::share::ShareKey: group partition topic_id }
-methods! { chronik_core_coordinator::share::ShareKey: coordinator_key }
-fields! { chronik_core_coordinator::share::ShareMessage: asker end_offset error is_answer key number operation
-    records state }
-methods! { chronik_core_coordinator::share::ShareMessage: answer code is_final position }
-fields! { chronik_core_coordinator::share::ShareState: created_ms done_count leader_epoch runs snapshot_epoch
-    start_offset state_epoch written_ms }
-methods! { chronik_core_coordinator::share::ShareState: summary }
-fields! { chronik_core_coordinator::share::StoredRun: delivery_count first_offset last_offset state }
 items! { chronik_core_coordinator::share::dead_letters: DeadRun LetterJob Letters }
-fields! { chronik_core_coordinator::share::dead_letters::DeadRun: count end first is_rejected }
-fields! { chronik_core_coordinator::share::dead_letters::LetterJob: bytes_max group originals runs source
-    wall_ms }
-methods! { chronik_core_coordinator::share::dead_letters::LetterJob: run }
-fields! { chronik_core_coordinator::share::dead_letters::Letters: batch end }
 items! { chronik_core_coordinator::share::window: Acquisition Holder RENEW Taking Window not_acquired }
-fields! { chronik_core_coordinator::share::window::Acquisition: acquired holder is_exact left range_records
-    until_ms }
-fields! { chronik_core_coordinator::share::window::Holder: member session }
-fields! { chronik_core_coordinator::share::window::Taking: acquired holder is_exact left range_records
-    until_ms }
-fields! { chronik_core_coordinator::share::window::Window: exhausted_count settings }
-methods! { chronik_core_coordinator::share::window::Window: acknowledge acquire archive dead_runs
-    follow_log_start locks new next_offset skip stored take_back touch version }
 items! { chronik_core_coordinator::transaction: ListFilter MarkerOrder ProducerEpoch State TopicPartition
     TransactionAnswer TransactionConfig TransactionCoordinator TransactionFigures TransactionOperation
     TransactionQuestion TransactionRequest TransactionResponse TransactionStats TransactionView
     WriteMarkerRequest }
-fields! { chronik_core_coordinator::transaction::ListFilter: duration_ms producers states }
-fields! { chronik_core_coordinator::transaction::MarkerOrder: marker partition producer token version }
-fields! { chronik_core_coordinator::transaction::ProducerEpoch: epoch id }
-items! { chronik_core_coordinator::transaction::State: CompleteAbort CompleteCommit Empty Ongoing PrepareAbort
-    PrepareCommit }
-methods! { chronik_core_coordinator::transaction::State: from_name name }
-fields! { chronik_core_coordinator::transaction::TopicPartition: partition topic topic_id }
-items! { chronik_core_coordinator::transaction::TransactionAnswer: Added Described Listed NeedsProducerId
-    Producer Refused Verified }
-fields! { chronik_core_coordinator::transaction::TransactionConfig: expiration_check_interval_ms
-    id_expiration_ms max_timeout_ms }
-methods! { chronik_core_coordinator::transaction::TransactionCoordinator: activate appended configure
-    deactivate figures handle has_unknown_topics is_active live_records load marker_written
-    names_unknown_topics new next_deadline_ms set_topics take_actions tick topic_deleted unreadable_count
-    views }
-fields! { chronik_core_coordinator::transaction::TransactionFigures: aborted committed oldest_ms open }
-methods! { chronik_core_coordinator::transaction::TransactionFigures: and }
-items! { chronik_core_coordinator::transaction::TransactionOperation: Add Describe End Init List Verify }
-items! { chronik_core_coordinator::transaction::TransactionQuestion: Add Describe End Init List Verify }
-fields! { chronik_core_coordinator::transaction::TransactionRequest: id question }
-items! { chronik_core_coordinator::transaction::TransactionResponse: Added Described Listed NeedsProducerId
-    Producer Refused Verified }
-fields! { chronik_core_coordinator::transaction::TransactionStats: aborted committed oldest_ms open }
-methods! { chronik_core_coordinator::transaction::TransactionStats: and }
-fields! { chronik_core_coordinator::transaction::TransactionView: id partitions producer started_ms state
-    timeout_ms }
-fields! { chronik_core_coordinator::transaction::WriteMarkerRequest: marker partition producer token version }
 items! { chronik_core_metadata: bootstrap client_metrics command controller first_users forward image mirror
     names producer_ids recency requests security snapshot state store }
 items! { chronik_core_metadata::bootstrap: ASK_EVERY_MS Bootstrap BootstrapStatus Decision Founder Hello }
-methods! { chronik_core_metadata::bootstrap::Bootstrap: decide heard hello lost new others }
-items! { chronik_core_metadata::bootstrap::BootstrapStatus: Fresh Member }
-items! { chronik_core_metadata::bootstrap::Decision: Form Join Obstructed Register Wait }
-fields! { chronik_core_metadata::bootstrap::Founder: directory node }
-fields! { chronik_core_metadata::bootstrap::Hello: directory node standing }
 items! { chronik_core_metadata::client_metrics: ClientProperties PROPERTIES SUBSCRIPTIONS_MAX Selection
     SubscriptionConfigs Subscriptions }
-fields! { chronik_core_metadata::client_metrics::Selection: interval_ms }
-methods! { chronik_core_metadata::client_metrics::Selection: includes is_empty requested }
-fields! { chronik_core_metadata::client_metrics::Subscriptions: configs }
-methods! { chronik_core_metadata::client_metrics::Subscriptions: select with_configs }
 items! { chronik_core_metadata::command: CLIENT_METRICS CLIENT_METRICS_USED COMPACTION COMPACTION_USED Command
     ConfigScope DecodeError FEATURES_EPOCH FORMAT_VERSION GROUPS GROUPS_USED KAFKA_4_4 KAFKA_4_4_USED
     LARGE_BATCHES MIRRORS MetadataReplica PartitionAssignment PartitionPlacement Replica RequestId SECURITY
     SECURITY_USED TIERING TIERING_IDENTIFIED TRANSACTIONS TRANSACTIONS_USED TRANSACTION_VERSION
     TRANSACTION_VERSION_MAX WRITE_CACHING WRITE_CACHING_USED decode encode }
-items! { chronik_core_metadata::command::Command: AddPartitions AllocateProducerIds ChangeAcls ChangeConfigs
-    ChangeMirrors ChangeQuotas ChangeStore ChangeTokens CompleteMetadataPlacement CompletePlacement
-    CompleteRequest CreateTopic DeleteTopic MarkDraining MintClusterId PlaceMetadataReplicas PlaceReplicas
-    RecordLeader RegisterBroker SetCredential SetFeature UnregisterBroker }
-items! { chronik_core_metadata::command::ConfigScope: Broker ClientMetrics Cluster Group Topic }
-items! { chronik_core_metadata::command::DecodeError: Malformed Newer }
-fields! { chronik_core_metadata::command::MetadataReplica: directory node peer }
-fields! { chronik_core_metadata::command::PartitionAssignment: first_leader group replicas }
-fields! { chronik_core_metadata::command::PartitionPlacement: first_leader group replicas }
-fields! { chronik_core_metadata::command::Replica: node peer }
-fields! { chronik_core_metadata::command::RequestId: incarnation node sequence }
 items! { chronik_core_metadata::controller: AdminResponse Controller Plan PlanContext REQUEST_CONFIG_BYTES_MAX
     REQUEST_PARTITIONS_MAX RowError acls configs is_ready members mirrors mutations partitions reassign
     restore topics users uuid_base64 }
-methods! { chronik_core_metadata::controller::Controller: committed new plan_alter_configs plan_auto_creation
-    plan_cluster_id plan_completed_metadata_placement plan_completed_placement plan_create_acls
-    plan_create_partitions plan_create_topics plan_delete_acls plan_delete_topics plan_feature_updates
-    plan_features plan_fewer_features plan_growth plan_incremental_alter_configs plan_mirrors plan_passwords
-    plan_producer_ids plan_quotas plan_reassignments plan_registration plan_renewal plan_restore
-    plan_store_changes plan_tiering plan_token plan_unregistration plan_use_of_groups plan_use_of_kafka_4_4
-    plan_voter plan_voter_removal planned }
-fields! { chronik_core_metadata::controller::PlanContext: quota random request snapshot }
-fields! { chronik_core_metadata::controller::RowError: code message }
 items! { chronik_core_metadata::controller::acls: BINDINGS_MAX NOT_YET binding described filter }
 items! { chronik_core_metadata::controller::configs: RESOURCE_BROKER RESOURCE_CLIENT_METRICS RESOURCE_GROUP
     RESOURCE_TOPIC }
 items! { chronik_core_metadata::controller::mirrors: MirrorRequest SOURCES_MAX SourceTopic }
-items! { chronik_core_metadata::controller::mirrors::MirrorRequest: Acls Close Enter Fail FellBehind Follow
-    Promote Start Stop }
-fields! { chronik_core_metadata::controller::mirrors::SourceTopic: configs id name partitions starts }
 items! { chronik_core_metadata::controller::mutations: MutationQuota }
-methods! { chronik_core_metadata::controller::mutations::MutationQuota: find }
 items! { chronik_core_metadata::controller::reassign: replica_count }
 items! { chronik_core_metadata::controller::restore: RestoreItem TopicToRestore }
-items! { chronik_core_metadata::controller::restore::RestoreItem: Acl Configs ProducerIds Quotas Topic User }
-methods! { chronik_core_metadata::controller::restore::RestoreItem: decode_all security_of settings_of }
-fields! { chronik_core_metadata::controller::restore::TopicToRestore: configs id name replicas state }
 items! { chronik_core_metadata::controller::topics: partitions_of }
 items! { chronik_core_metadata::controller::users: result_of }
 items! { chronik_core_metadata::first_users: parse }
 items! { chronik_core_metadata::forward: Answer Ask ForwardError decode_answer decode_ask encode_answer
     encode_ask }
-items! { chronik_core_metadata::forward::Answer: Done Hello LogEnd NotController }
-items! { chronik_core_metadata::forward::Ask: Hello LogEnd Request Transfer }
-items! { chronik_core_metadata::forward::ForwardError: Head Message Newer Short }
 items! { chronik_core_metadata::image: IMAGE_VERSION ImageError decode encode }
-items! { chronik_core_metadata::image::ImageError: Malformed Newer NoImage }
 items! { chronik_core_metadata::mirror: Link MirrorChange MirrorState MirrorTopic Phase TopicId compile
     is_reserved }
-fields! { chronik_core_metadata::mirror::Link: cluster_id copies_acls from_latest groups rate revision topics
-    }
-items! { chronik_core_metadata::mirror::MirrorChange: Acls Link Topic }
-fields! { chronik_core_metadata::mirror::MirrorState: acls links topics }
-methods! { chronik_core_metadata::mirror::MirrorState: is_copying is_mirror topics_of }
-fields! { chronik_core_metadata::mirror::MirrorTopic: ends failure may_lack_tombstones phase source
-    source_topic_id starts }
-methods! { chronik_core_metadata::mirror::Phase: ALL is_copying name }
-items! { chronik_core_metadata::mirror::Phase: Draining Failed Following Paused Promoted }
 items! { chronik_core_metadata::names: CLUSTER_METADATA CONSUMER_OFFSETS NAME_LENGTH_MAX NameError SHARE_STATE
     TRANSACTION_STATE check_topic_name collision_key is_internal }
-items! { chronik_core_metadata::names::NameError: Characters Dots Empty TooLong }
 items! { chronik_core_metadata::producer_ids: BLOCK_IDS ProducerIds Take }
-methods! { chronik_core_metadata::producer_ids::ProducerIds: block_failed block_granted take }
-items! { chronik_core_metadata::producer_ids::Take: Id RequestBlock Wait }
 items! { chronik_core_metadata::recency: Freshness RIGHTS_HOLD_MS Recency STALENESS_MAX_MS SURVEY_EVERY_MS
     Survey }
-methods! { chronik_core_metadata::recency::Freshness: confirm holds is_always_fresh is_needed
-    mark_always_fresh new }
-methods! { chronik_core_metadata::recency::Recency: confirm holds is_always_fresh is_needed mark_always_fresh
-    new }
-methods! { chronik_core_metadata::recency::Survey: asked_ms ended_by is_over lost mark_requested new number
-    repeat told }
 items! { chronik_core_metadata::requests: ControllerReply ControllerRequest Mutator Reached }
-items! { chronik_core_metadata::requests::ControllerReply: AddVoter AlterConfigs AlterPasswords AlterQuotas
-    AutoCreate CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteTopics DescribeQuorum Done
-    IncrementalAlterConfigs NotController Reassign Refused RemoveVoter UnregisterBroker UpdateFeatures }
-methods! { chronik_core_metadata::requests::ControllerReply: fail }
-items! { chronik_core_metadata::requests::ControllerRequest: AddVoter AlterConfigs AlterPasswords AlterQuotas
-    AlterToken AutoCreate CompletePlacement CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteTopics
-    DescribeQuorum IncrementalAlterConfigs Limited ProducerIds Reassign Register RemoveVoter RenewReplica
-    UnregisterBroker UpdateFeatures UseGroups UseKafka44 }
-methods! { chronik_core_metadata::requests::ControllerRequest: CATCH_UP is_catch_up is_of_security parts }
-fields! { chronik_core_metadata::requests::Mutator: client_id knows_refusal user }
-fields! { chronik_core_metadata::requests::Reached: going index replicas }
 items! { chronik_core_metadata::security: CREDENTIALS_MAX PasswordChange SecurityState TokenChange UserKey
     UserResult }
-fields! { chronik_core_metadata::security::PasswordChange: credential key }
-fields! { chronik_core_metadata::security::SecurityState: acls changes credentials quotas tokens }
-methods! { chronik_core_metadata::security::SecurityState: change_acls change_quotas change_tokens credential
-    decoy has_user is_unused set_credential token_by }
-items! { chronik_core_metadata::security::TokenChange: End Issue }
-fields! { chronik_core_metadata::security::UserKey: mechanism user }
-fields! { chronik_core_metadata::security::UserResult: code message user }
 items! { chronik_core_metadata::snapshot: Departures FinalizedFeatures Leader PartitionView Snapshot
     SnapshotBuilder TopicView }
-fields! { chronik_core_metadata::snapshot::Departures: leaving removed }
-fields! { chronik_core_metadata::snapshot::FinalizedFeatures: epoch group_versions transaction_version }
-fields! { chronik_core_metadata::snapshot::Leader: epoch node }
-fields! { chronik_core_metadata::snapshot::PartitionView: adding base base_index group in_sync leader removing
-    replicas }
-methods! { chronik_core_metadata::snapshot::PartitionView: is_reassigning nodes replica_on target }
-fields! { chronik_core_metadata::snapshot::Snapshot: brokers cluster_id compacts config controller departures
-    draining features fenced groups guests has_client_metrics has_compacted has_groups has_mirrors
-    has_security has_transactions has_write_caching index kafka_4_4_level layers mirrors names node security
-    shard_count shard_counts store subscriptions tiering_level topics }
-methods! { chronik_core_metadata::snapshot::Snapshot: controller_for coordinator_partition endpoint partition
-    reachable shard_count_of shard_of topic topic_by_id topic_in_store }
-methods! { chronik_core_metadata::snapshot::SnapshotBuilder: applied_to apply broker_reachable
-    controller_changed current guest_known has_no_room_for_guest has_partition in_sync_changed leader_changed
-    new publish reset shard_count_known }
-fields! { chronik_core_metadata::snapshot::TopicView: config id name overrides partitions }
-methods! { chronik_core_metadata::snapshot::TopicView: is_internal partition }
 items! { chronik_core_metadata::state: Broker Change Conflict DEPARTED_KEPT_MAX Departed MetadataReplicas
     MetadataState Partition REQUESTS_KEPT_MAX Topic changes_between }
-fields! { chronik_core_metadata::state::Broker: directory incarnation listeners rack raft }
-items! { chronik_core_metadata::state::Change: BrokerRegistered BrokerReturned BrokerUnregistered ClusterId
-    ConfigsChanged DrainingMarked FeatureChanged LeaderRecorded MetadataReplicasPlaced MirrorsChanged
-    PartitionsAdded ProducerIdsAllocated ReplicasPlaced RequestCompleted SecurityChanged StoreChanged
-    TopicCreated TopicDeleted }
-fields! { chronik_core_metadata::state::Departed: directory node raft }
-fields! { chronik_core_metadata::state::MetadataReplicas: adding removing replicas }
-methods! { chronik_core_metadata::state::MetadataReplicas: base is_complete is_lost node_of of_node replaced
-    target }
-methods! { chronik_core_metadata::state::MetadataState: apply apply_batch broker_configs brokers
-    cluster_configs cluster_id colliding_topic compacts departed_count draining feature_level has_compacted
-    has_security has_transactions has_used_security has_used_transactions is_answered is_departed leaving
-    message_bytes_max metadata_replicas mirrors next_ids next_producer_id of_members partition removed
-    security set_for_broker store topic topic_by_id topics }
-fields! { chronik_core_metadata::state::Partition: adding base base_index first_leader group in_sync leader
-    removing replicas }
-methods! { chronik_core_metadata::state::Partition: base is_reassigning target }
-fields! { chronik_core_metadata::state::Topic: configs id name partitions }
-methods! { chronik_core_metadata::state::Topic: is_internal }
 items! { chronik_core_metadata::store: Origin PartitionStart RestoredTopic StoreChange StoreState
     TOMBSTONES_MAX Tombstone }
-fields! { chronik_core_metadata::store::Origin: below_term cluster is_owned partitions }
-fields! { chronik_core_metadata::store::PartitionStart: log_start }
-methods! { chronik_core_metadata::store::PartitionStart: list new }
-fields! { chronik_core_metadata::store::RestoredTopic: origins partitions }
-methods! { chronik_core_metadata::store::RestoredTopic: origin_of owned_clusters }
-items! { chronik_core_metadata::store::StoreChange: Forgotten Restored Swept }
-fields! { chronik_core_metadata::store::StoreState: deleted restored }
-fields! { chronik_core_metadata::store::Tombstone: clusters swept_at_ms }
 items! { chronik_core_shard: Event Job JobDone JobId Now Outputs Partition PartitionObjects Shard ShardLimits
     StoreCounters TieringFigures TieringLimits clients controller message metrics open partition replication
     report shares topics }
-items! { chronik_core_shard::Event: AskMetadata Expelled JobDone Leaders Metadata MetadataKnown NodeDown
-    NodeShards NodeUp OlderNode Peer Request Stop StoreDone TurnDurable TurnRefused Unsent }
-items! { chronik_core_shard::Job: Block Cache File FreeSpace Letters Open Wal }
-methods! { chronik_core_shard::Job: run }
-items! { chronik_core_shard::JobDone: Block Cache File FreeSpace Letters Opened Wal }
-fields! { chronik_core_shard::Now: mono_ms wall_ms }
-fields! { chronik_core_shard::Outputs: fatal jobs messages outdated peer publish replies store turn }
-fields! { chronik_core_shard::Partition: applied compacted_everywhere config early_acks epochs fetch_waiters
-    files files_read_at_ms gaps gone group has_been_led high_watermark in_sync is_after_empty lagging_waiters
-    leaderless_since_ms local_waiters log_start members name producers successor_until_ms tiered trimming
-    unkept_bytes unwritten_bytes unwritten_since_ms waiters }
-methods! { chronik_core_shard::Partition: apply batches_in_memory check_append directory fail_waiters
-    find_time_in_memory install is_being_restored is_compacted last_stable_offset local_start move_log_start
-    must_open new objects producers_as_data read read_elsewhere read_follower recover_producers recovered
-    take_waiters wait_applied wait_local write_caching_ms }
-fields! { chronik_core_shard::PartitionObjects: bytes group list log_start }
-methods! { chronik_core_shard::Shard: begin_cluster driver files groups_known handle has_stopped
-    has_work_in_flight metrics next_deadline_ms node open partitions remote_cache_usage renew report serves
-    set_visits_max tail_bytes take_outputs turn }
-fields! { chronik_core_shard::ShardLimits: aborted_max ahead_bytes compaction_bytes_max coordinator_log_bytes
-    disk_reserve_bytes fetch_bytes_max metadata_bytes_max metadata_log_bytes pending_max producer_replay_bytes
-    producer_state_bytes_max producers_max read_ahead_from_bytes recovery_bytes_max segment_pool store_url
-    tail_bytes_max tiering timing write_behind_age_ms write_behind_bytes }
-fields! { chronik_core_shard::StoreCounters: cache_hits cache_misses errors loaded_bytes requests served_bytes
-    unused_bytes uploaded_bytes }
-fields! { chronik_core_shard::TieringFigures: backup_lag_ms cache_bytes counters lag_bytes longest_lag problem
-    remote_bytes restoring upload_interval_ms }
-methods! { chronik_core_shard::TieringFigures: warnings }
-fields! { chronik_core_shard::TieringLimits: block_bytes cache_bytes_max failure_ms get_bytes_max object_bytes
-    run_length sweep_interval_ms upload_bytes_max upload_interval_ms }
 items! { chronik_core_shard::clients: Opened ValidateJob special trim }
-methods! { chronik_core_shard::clients::ValidateJob: run }
 items! { chronik_core_shard::clients::special: EARLIEST EARLIEST_LOCAL EARLIEST_PENDING_UPLOAD LATEST
     LATEST_TIERED MAX_TIMESTAMP known_from }
 items! { chronik_core_shard::controller: ControllerHost ControllerReply ControllerRequest apply_batch
     elections formation forward leaders quorum registration }
-methods! { chronik_core_shard::controller::ControllerHost: greet_first keep new }
-items! { chronik_core_shard::controller::ControllerReply: AddVoter AlterConfigs AlterPasswords AlterQuotas
-    AutoCreate CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteTopics DescribeQuorum Done
-    IncrementalAlterConfigs NotController Reassign Refused RemoveVoter UnregisterBroker UpdateFeatures }
-methods! { chronik_core_shard::controller::ControllerReply: fail }
-items! { chronik_core_shard::controller::ControllerRequest: AddVoter AlterConfigs AlterPasswords AlterQuotas
-    AlterToken AutoCreate CompletePlacement CreateAcls CreatePartitions CreateTopics DeleteAcls DeleteTopics
-    DescribeQuorum IncrementalAlterConfigs Limited ProducerIds Reassign Register RemoveVoter RenewReplica
-    UnregisterBroker UpdateFeatures UseGroups UseKafka44 }
-methods! { chronik_core_shard::controller::ControllerRequest: CATCH_UP is_catch_up is_of_security parts }
 items! { chronik_core_shard::controller::elections: Election Elections }
-fields! { chronik_core_shard::controller::elections::Election: group partition to topic_id }
 items! { chronik_core_shard::controller::forward: Forwards }
-methods! { chronik_core_shard::controller::forward::Forwards: new }
 items! { chronik_core_shard::controller::leaders: KnownLeaders }
 items! { chronik_core_shard::controller::quorum: QuorumMember QuorumView describe for_version }
-fields! { chronik_core_shard::controller::quorum::QuorumMember: directory is_heard is_voter matched node }
-fields! { chronik_core_shard::controller::quorum::QuorumView: commit leader members now_ms term }
 items! { chronik_core_shard::controller::registration: Registration }
 items! { chronik_core_shard::message: Acks CacheReport Call Candidate DeleteItem EpochAnswer EpochQuery
     FetchItem FetchOutcome FetchSlice FoundElsewhere HeaderTrust Isolation LeaderEvent LeaderHint MarkerItem
     Message MirrorPosition MirrorQuery OffsetAnswer OffsetQuery PartitionSize PeerMessage PeerOut ProduceItem
     ProduceOutcome ProduceSlice ProduceTransaction Reply Request SharedFetchBytes TransactionMessage }
-items! { chronik_core_shard::message::Acks: All Leader None }
-fields! { chronik_core_shard::message::CacheReport: group index peer term }
-fields! { chronik_core_shard::message::Call: id origin }
-fields! { chronik_core_shard::message::Candidate: adds group id number partition producer topic }
-fields! { chronik_core_shard::message::DeleteItem: before group }
-fields! { chronik_core_shard::message::EpochAnswer: end_offset epoch error }
-fields! { chronik_core_shard::message::EpochQuery: current_epoch epoch group }
-fields! { chronik_core_shard::message::FetchItem: current_epoch group last_fetched_epoch max_bytes offset }
-fields! { chronik_core_shard::message::FetchOutcome: aborted diverging error high_watermark is_orphaned
-    last_stable_offset leader log_start_offset preferred records }
-methods! { chronik_core_shard::message::FetchOutcome: bytes leave_later_aborted refused }
-fields! { chronik_core_shard::message::FetchSlice: elsewhere isolation items max_bytes max_wait_ms min_bytes }
-items! { chronik_core_shard::message::HeaderTrust: Checked Claimed Known Mirrored }
-items! { chronik_core_shard::message::Isolation: ReadCommitted ReadUncommitted }
-fields! { chronik_core_shard::message::LeaderEvent: in_sync leader partition term topic_id }
-fields! { chronik_core_shard::message::LeaderHint: epoch node }
-fields! { chronik_core_shard::message::MarkerItem: group marker producer version }
-items! { chronik_core_shard::message::Message: Event Reply }
-fields! { chronik_core_shard::message::MirrorPosition: high_watermark log_end log_start term }
-fields! { chronik_core_shard::message::MirrorQuery: group source_start }
-fields! { chronik_core_shard::message::OffsetAnswer: epoch error offset timestamp }
-fields! { chronik_core_shard::message::OffsetQuery: current_epoch group isolation timestamp }
-fields! { chronik_core_shard::message::PartitionSize: bytes group high_watermark log_end_offset
-    log_start_offset segment_count }
-items! { chronik_core_shard::message::PeerMessage: Answer Ask Cached Compacted DiskLow Heartbeats Leaders
-    LogStart Raft Share Transaction }
-fields! { chronik_core_shard::message::PeerOut: message node }
-fields! { chronik_core_shard::message::ProduceItem: group header records transaction }
-fields! { chronik_core_shard::message::ProduceOutcome: base_offset error is_orphaned leader log_append_time_ms
-    log_start_offset message record_errors }
-methods! { chronik_core_shard::message::ProduceOutcome: refused }
-fields! { chronik_core_shard::message::ProduceSlice: acks items timeout_ms }
-fields! { chronik_core_shard::message::ProduceTransaction: adds id knows_abortable }
-items! { chronik_core_shard::message::Reply: Activity Controller Deleted Elected EpochEnds Fetch Group
-    GroupAll Markers MirrorPositions Objects Offsets Produce ProducerId Producers Share Sizes Transaction
-    TransactionAll Transferred Unavailable Watermarks }
-items! { chronik_core_shard::message::Request: Activity Controller DeleteRecords Elect EpochEnd Fetch
-    FetchFrom FetchNow Group GroupAll ListOffsets Markers MirrorPositions Objects Produce ProducerId Producers
-    Share Sizes Transaction TransactionAll TransferLeader Watermarks }
-methods! { chronik_core_shard::message::Request: is_for_controller }
-items! { chronik_core_shard::message::TransactionMessage: Begin End Ended MayBegin }
 items! { chronik_core_shard::metrics: API_KEY_COUNT ApiMetrics Counter LATENCY_BOUNDS_US Latency ShardMetrics
     limits pauses security }
-fields! { chronik_core_shard::metrics::ApiMetrics: latency request_bytes }
-methods! { chronik_core_shard::metrics::Counter: add get set sub }
-methods! { chronik_core_shard::metrics::Latency: counts record sum_us }
-fields! { chronik_core_shard::metrics::ShardMetrics: aborted_transactions apis busy_us bytes_in bytes_out
-    cache_losses catch_up_bytes compacted_bytes compactions connections connections_accepted connections_moved
-    early_acks fetch_failed fetch_sessions file_bytes heartbeats_at_rest leadership_changes limits
-    load_permille mail_out pauses produce_failed producers read_ahead_bytes records_in records_out
-    safety_late_us safety_wakes segments_reused uncompactable_bytes uncompactable_partitions wal_bytes
-    wal_sync }
-methods! { chronik_core_shard::metrics::ShardMetrics: answered batch_in throttled throttled_ms }
 items! { chronik_core_shard::metrics::limits: Limit LimitHits }
-methods! { chronik_core_shard::metrics::limits::Limit: ALL label warning }
-items! { chronik_core_shard::metrics::limits::Limit: AbortedTransactions AdminRequestIds AuditLines
-    ClientMetrics CoordinatorBatch CoordinatorRecord DiskSpace EarlyRaftMessages FetchSessions JoiningNodes
-    MetadataChange MetadataSize MutationQuotas ProducerSnapshot Producers ProducersEvicted QuotaEntities
-    RemovedBrokers RequestMemory ResponseMemory }
-methods! { chronik_core_shard::metrics::limits::LimitHits: get hit }
 items! { chronik_core_shard::metrics::pauses: Cause PAUSE_MS Pause Pauses }
-methods! { chronik_core_shard::metrics::pauses::Cause: ALL name of_turn }
-items! { chronik_core_shard::metrics::pauses::Cause: Disk Processor Room Work }
-fields! { chronik_core_shard::metrics::pauses::Pause: count took_us }
-methods! { chronik_core_shard::metrics::pauses::Pauses: note of }
 items! { chronik_core_shard::metrics::security: ListenerMetrics Outcomes SecurityMetrics Visit }
-fields! { chronik_core_shard::metrics::security::ListenerMetrics: handshakes plain secured }
-fields! { chronik_core_shard::metrics::security::Outcomes: failed succeeded }
-methods! { chronik_core_shard::metrics::security::Outcomes: count }
-fields! { chronik_core_shard::metrics::security::SecurityMetrics: admin http_logins let_through limits refused
-    }
-methods! { chronik_core_shard::metrics::security::SecurityMetrics: listeners login logins visit }
-methods! { chronik_core_shard::metrics::security::Visit: failed secured }
 items! { chronik_core_shard::open: MetadataLog MetadataPart OpenError ShardParams recover_wal }
-fields! { chronik_core_shard::open::MetadataLog: applied state }
-methods! { chronik_core_shard::open::MetadataLog: is_missing open }
-fields! { chronik_core_shard::open::MetadataPart: host log }
-items! { chronik_core_shard::open::OpenError: Group Metadata Wal }
-fields! { chronik_core_shard::open::ShardParams: budgets data_dir files limits metrics node seed shard
-    shard_count wal wall_ms }
 items! { chronik_core_shard::partition: Partition PartitionName Waiter Waiting append apply early_acks in_sync
     is_compacted producer_limits read sequence_gaps tiered }
-fields! { chronik_core_shard::partition::Partition: applied compacted_everywhere config early_acks epochs
-    fetch_waiters files files_read_at_ms gaps gone group has_been_led high_watermark in_sync is_after_empty
-    lagging_waiters leaderless_since_ms local_waiters log_start members name producers successor_until_ms
-    tiered trimming unkept_bytes unwritten_bytes unwritten_since_ms waiters }
-methods! { chronik_core_shard::partition::Partition: apply batches_in_memory check_append directory
-    fail_waiters find_time_in_memory install is_being_restored is_compacted last_stable_offset local_start
-    move_log_start must_open new objects producers_as_data read read_elsewhere read_follower recover_producers
-    recovered take_waiters wait_applied wait_local write_caching_ms }
-fields! { chronik_core_shard::partition::PartitionName: index topic topic_id }
-fields! { chronik_core_shard::partition::Waiter: index term who }
-items! { chronik_core_shard::partition::Waiting: Coordinator Delete Marker Metadata Produce }
 items! { chronik_core_shard::partition::append: Accepted Checked refusal }
-fields! { chronik_core_shard::partition::append::Accepted: data info log_append_time_ms }
-items! { chronik_core_shard::partition::append::Checked: Append Duplicate InFlight NotAdmitted OutOfSequence
-    Refused }
 items! { chronik_core_shard::partition::apply: Applied }
-items! { chronik_core_shard::partition::apply::Applied: Batch LogStart Marker Nothing }
 items! { chronik_core_shard::partition::early_acks: EarlyAcks }
 items! { chronik_core_shard::partition::in_sync: InSync }
-methods! { chronik_core_shard::partition::in_sync::InSync: count nodes }
 items! { chronik_core_shard::partition::read: LeaderLog Reading Source check_epoch }
-fields! { chronik_core_shard::partition::read::LeaderLog: end tail term }
-fields! { chronik_core_shard::partition::read::Reading: at_least_one isolation max_bytes }
-items! { chronik_core_shard::partition::read::Source: Done Files Memory Remote }
 items! { chronik_core_shard::partition::sequence_gaps: Gaps }
-methods! { chronik_core_shard::partition::sequence_gaps::Gaps: are_expected clear close expect may_close }
 items! { chronik_core_shard::partition::tiered: Tiered }
-fields! { chronik_core_shard::partition::tiered::Tiered: index list }
 items! { chronik_core_shard::replication: Budget Budgets }
-methods! { chronik_core_shard::replication::Budget: charge forget free_at_ms is_free refund }
 items! { chronik_core_shard::report: BUSIEST_MAX GroupPage IncomingReport Inquiry LinkReport MemberReport
     MetadataReport PartitionPage PartitionReport RaftReport ReportScope ShardReport Totals TransactionPage }
-fields! { chronik_core_shard::report::GroupPage: after limit offsets_max }
-fields! { chronik_core_shard::report::IncomingReport: dropped_frames frames unsent_frames }
-fields! { chronik_core_shard::report::Inquiry: answer scope }
-fields! { chronik_core_shard::report::LinkReport: connections dropped_frames is_up node sent_frames waiting }
-fields! { chronik_core_shard::report::MemberReport: is_voter lag node peer }
-fields! { chronik_core_shard::report::MetadataReport: is_joining nodes_up raft }
-fields! { chronik_core_shard::report::PartitionPage: after limit }
-fields! { chronik_core_shard::report::PartitionReport: bytes group high_watermark in_sync log_end log_start
-    name raft replica_count segment_count shard }
-fields! { chronik_core_shard::report::RaftReport: applied commit is_resting last leader members role term }
-fields! { chronik_core_shard::report::ReportScope: groups partitions transactions }
-fields! { chronik_core_shard::report::ShardReport: damaged groups high_watermarks incoming links metadata
-    obstacle partitions shard totals transactions }
-fields! { chronik_core_shard::report::Totals: at_min_isr coordinators_loading disk_reserve_bytes fetches
-    group_states jobs leaders log_bytes moving offline open_in_partitions partitions produces raft resting
-    shares stalled tail_bytes tiering transactions under_min_isr under_replicated wal_pending_bytes
-    wal_used_bytes }
-fields! { chronik_core_shard::report::TransactionPage: after limit }
 items! { chronik_core_shard::shares: Budget ShareFigures ShareItem ShareRequest ShareSlice Wish }
-methods! { chronik_core_shard::shares::Budget: new }
-fields! { chronik_core_shard::shares::ShareFigures: acknowledged dead_letters dead_letters_dropped delivered
-    exhausted locked windows }
-fields! { chronik_core_shard::shares::ShareItem: acknowledged is_fetched is_new partition }
-items! { chronik_core_shard::shares::ShareRequest: Now Release Serve }
-fields! { chronik_core_shard::shares::ShareSlice: group holder items wish }
-fields! { chronik_core_shard::shares::Wish: budget is_exact max_wait_ms min_bytes only_waits range_records }
 items! { chronik_core_shard::topics: identity metadata_identity }
 items! { chronik_net: acceptor codec connection flexible frame_reader peer rt }
 items! { chronik_net::acceptor: Accepted Acceptor AcceptorStats Arrivals BindError BoundListener
@@ -1966,29 +1388,16 @@ items! { chronik_net::peer::frame: BODY_BYTES_MAX CONTROL_BODY_BYTES_MAX Decoder
     SMALL_BYTES }
 methods! { chronik_net::peer::frame::Decoder: agree direct_received direct_space feed held_bytes
     is_within_frame }
-fields! { chronik_net::peer::frame::Frame: group kind parts small source_shard sums target_shard }
-methods! { chronik_net::peer::frame::Frame: check new wire_bytes }
 items! { chronik_net::peer::frame::FrameError: BodyChecksum HeaderChecksum Kind Magic Parts TooLong Version }
-fields! { chronik_net::peer::frame::KnownSum: crc from part }
 items! { chronik_net::peer::handshake: ADDRESS_BYTES_MAX CLIENT_METRICS_FROM CLUSTER_ID_BYTES_MAX
     COMPACTION_FROM ClusterId DISK_SPACE_FROM GROUPS_FROM Greeting HandshakeMessage KAFKA_4_4_FROM
     MIRRORS_FROM Members REFUSAL_TEXT_BYTES_MAX Refusal RefusalCode SECURITY_FROM TIERING_FROM
     TRANSACTIONS_FROM VERSION_MAX VERSION_MIN WRITE_CACHING_FROM is_address judge }
-methods! { chronik_net::peer::handshake::ClusterId: as_str new }
 fields! { chronik_net::peer::handshake::Greeting: address cluster dialled_node directory incarnation node
     shard_count source_shard versions }
 fields! { chronik_net::peer::handshake::HandshakeMessage: address cluster dialled_node directory incarnation
     node shard_count source_shard versions }
-fields! { chronik_net::peer::handshake::Members: admits_strangers configured hosts is_outdated nodes removed }
-fields! { chronik_net::peer::handshake::Refusal: code text }
-items! { chronik_net::peer::handshake::RefusalCode: Cluster Directory DuplicateNode Itself Malformed Removed
-    Stranger Unknown Untrusted Version WrongNode }
 items! { chronik_net::peer::link: Link LinkEvent LinkStats }
-methods! { chronik_net::peer::link::Link: hurry peer probe set_address set_alternative shard_count stats stop
-    try_send waiting }
-items! { chronik_net::peer::link::LinkEvent: Down Up }
-fields! { chronik_net::peer::link::LinkStats: connections failures lost_frames refused_frames sent_bytes
-    sent_frames }
 items! { chronik_net::peer::listener: FrameSink IncomingLinks IncomingStats ListenError MovedLink listen
     serve_port }
 fields! { chronik_net::peer::listener::IncomingStats: dropped_no_shard open paused plain received_bytes
@@ -2000,21 +1409,13 @@ items! { chronik_net::peer::liveness::Due: Keepalive Nothing Silent }
 methods! { chronik_net::peer::liveness::Liveness: heard new pause_ms sent tick }
 fields! { chronik_net::peer::liveness::LivenessConfig: keepalive_ms timeout_ms }
 items! { chronik_net::peer::queue: NotSent NotSentReason SendQueue }
-fields! { chronik_net::peer::queue::NotSent: frame reason }
-items! { chronik_net::peer::queue::NotSentReason: Down Full Invalid }
 methods! { chronik_net::peer::queue::SendQueue: clear is_empty len len_bytes new pop pop_beside push }
 items! { chronik_net::peer::registry: Admission Claim Claims Direction Identity Registry }
 items! { chronik_net::peer::registry::Admission: Admitted Refused Wait }
 methods! { chronik_net::peer::registry::Claim: heard is_superseded }
 methods! { chronik_net::peer::registry::Claims: admit release }
 items! { chronik_net::peer::registry::Direction: In Out }
-fields! { chronik_net::peer::registry::Identity: address cluster directory incarnation node shard_count }
-methods! { chronik_net::peer::registry::Registry: greeting new refuse_below secured security set_cluster
-    set_members }
 items! { chronik_net::peer::security: IsForHost LinkMode LinkSecurity LinkTls host_of }
-items! { chronik_net::peer::security::LinkMode: Accept Dial Plain Require }
-methods! { chronik_net::peer::security::LinkSecurity: mode new replace with_joining }
-fields! { chronik_net::peer::security::LinkTls: client server }
 items! { chronik_net::rt: clock disk event executor helper mailbox panics preflight rate_limit safety seldom
     signal transport writev }
 items! { chronik_net::rt::clock: boottime_ms monotonic_ms monotonic_ns process_cpu_ns thread_cpu_ns wall_ms }
@@ -2080,7 +1481,6 @@ fields! { chronik_net_client::coordinator::Coordinator: group }
 methods! { chronik_net_client::coordinator::Coordinator: commit commit_with_metadata committed delete describe
     modern_group new reset set_starts starts }
 items! { chronik_net_client::error: Error error_name said }
-items! { chronik_net_client::error::Error: Callback NotInTime Refused Unreachable UnreadableBatch }
 items! { chronik_net_client::group: Group assignment }
 fields! { chronik_net_client::group::Group: description kind offsets }
 methods! { chronik_net_client::group::Group: exists is_active readers }
@@ -2119,166 +1519,6 @@ items! { chronik_net_codec: AUTHORIZED_OPERATIONS_OMITTED AbortedTransaction Adv
     WireError WriteTxnMarkersRequest Writer check_request check_response decode_header_rest decode_request
     decode_request_slice encode_response flexible frame_length messages modern peer_protocol sentence tags
     txn_offsets_by_id }
-fields! { chronik_net_codec::AbortedTransaction: first_offset producer_id }
-fields! { chronik_net_codec::AdvertisedRange: api_key max_version min_version }
-items! { chronik_net_codec::ApiKey: AddOffsetsToTxn AddPartitionsToTxn AddRaftVoter AlterClientQuotas
-    AlterConfigs AlterPartitionReassignments AlterReplicaLogDirs AlterShareGroupOffsets
-    AlterUserScramCredentials ApiVersions ConsumerGroupDescribe ConsumerGroupHeartbeat CreateAcls
-    CreateDelegationToken CreatePartitions CreateTopics DeleteAcls DeleteGroups DeleteRecords
-    DeleteShareGroupOffsets DeleteTopics DescribeAcls DescribeClientQuotas DescribeCluster DescribeConfigs
-    DescribeDelegationToken DescribeGroups DescribeLogDirs DescribeProducers DescribeQuorum
-    DescribeShareGroupOffsets DescribeTopicPartitions DescribeTransactions DescribeUserScramCredentials
-    ElectLeaders EndTxn ExpireDelegationToken Fetch FindCoordinator GetTelemetrySubscriptions Heartbeat
-    IncrementalAlterConfigs InitProducerId JoinGroup LeaveGroup ListConfigResources ListGroups ListOffsets
-    ListPartitionReassignments ListTransactions Metadata OffsetCommit OffsetDelete OffsetFetch
-    OffsetForLeaderEpoch Produce PushTelemetry RemoveRaftVoter RenewDelegationToken SaslAuthenticate
-    SaslHandshake ShareAcknowledge ShareFetch ShareGroupDescribe ShareGroupHeartbeat StreamsGroupDescribe
-    StreamsGroupHeartbeat StreamsGroupTopologyDescriptionUpdate SyncGroup TxnOffsetCommit UnregisterBroker
-    UnregisterController UpdateFeatures WriteTxnMarkers }
-methods! { chronik_net_codec::ApiKey: flexible from_key key name request_header_version
-    response_header_version serves versions }
-fields! { chronik_net_codec::ApiVersionRange: advertised_min api flexible_from max served_min }
-fields! { chronik_net_codec::ApiVersionsRequest: client_software_name client_software_version cluster_id
-    node_id }
-methods! { chronik_net_codec::ApiVersionsRequest: decode decode_slice encode is_misrouted is_valid }
-fields! { chronik_net_codec::ApiVersionsResponse: apis error finalized_epoch finalized_features
-    supported_features throttle_time_ms }
-methods! { chronik_net_codec::ApiVersionsResponse: decode decode_slice encode refused supported
-    unsupported_version }
-fields! { chronik_net_codec::BrokerListing: host node_id port rack }
-fields! { chronik_net_codec::CurrentLeader: leader_epoch leader_id }
-items! { chronik_net_codec::DecodeError: Header Malformed Misshapen Refused UnknownApi UnsupportedApiVersions
-    UnsupportedVersion }
-methods! { chronik_net_codec::DecodeError: reply }
-items! { chronik_net_codec::EncodeError: Refused StringTooLong TooLarge UnexpectedNull WrongApi
-    WrongTopicReference }
-fields! { chronik_net_codec::EpochEndOffset: end_offset epoch }
-methods! { chronik_net_codec::ErrorCode: ALL code from_code from_wire is_none name retriable }
-items! { chronik_net_codec::ErrorCode: BrokerIdNotRegistered BrokerNotAvailable ClusterAuthorizationFailed
-    ConcurrentTransactions ControllerIdNotRegistered CoordinatorLoadInProgress CoordinatorNotAvailable
-    CorruptMessage DelegationTokenAuthDisabled DelegationTokenAuthorizationFailed DelegationTokenExpired
-    DelegationTokenNotFound DelegationTokenOwnerMismatch DelegationTokenRequestNotAllowed
-    DuplicateBrokerRegistration DuplicateResource DuplicateSequenceNumber DuplicateVoter ElectionNotNeeded
-    EligibleLeadersNotAvailable FeatureUpdateFailed FencedInstanceId FencedLeaderEpoch FencedMemberEpoch
-    FencedStateEpoch FetchSessionIdNotFound FetchSessionTopicIdError GroupAuthorizationFailed
-    GroupDeletionFailed GroupIdNotFound GroupMaxSizeReached GroupSubscribedToTopic IllegalGeneration
-    IllegalSaslState InconsistentClusterId InconsistentGroupProtocol InconsistentTopicId InconsistentVoterSet
-    IneligibleReplica InvalidCommitOffsetSize InvalidConfig InvalidFetchSessionEpoch InvalidFetchSize
-    InvalidGroupId InvalidPartitions InvalidPrincipalType InvalidProducerEpoch InvalidProducerIdMapping
-    InvalidRecord InvalidRecordState InvalidRegistration InvalidRegularExpression InvalidReplicaAssignment
-    InvalidReplicationFactor InvalidRequest InvalidRequiredAcks InvalidSessionTimeout InvalidShareSessionEpoch
-    InvalidTimestamp InvalidTopicException InvalidTransactionTimeout InvalidTxnState InvalidUpdateVersion
-    InvalidVoterKey KafkaStorageError LeaderNotAvailable ListenerNotFound LogDirNotFound MemberIdRequired
-    MessageTooLarge MismatchedEndpointType NetworkException NewLeaderElected NoReassignmentInProgress
-    NonEmptyGroup None NotController NotCoordinator NotEnoughReplicas NotEnoughReplicasAfterAppend
-    NotLeaderOrFollower OffsetMetadataTooLarge OffsetMovedToTieredStorage OffsetNotAvailable OffsetOutOfRange
-    OperationNotAttempted OutOfOrderSequenceNumber PolicyViolation PositionOutOfRange
-    PreferredLeaderNotAvailable PrincipalDeserializationFailure ProducerFenced ReassignmentInProgress
-    RebalanceInProgress RebootstrapRequired RecordListTooLarge ReplicaNotAvailable RequestTimedOut
-    ResourceNotFound SaslAuthenticationFailed SecurityDisabled ShareSessionLimitReached ShareSessionNotFound
-    SnapshotNotFound StaleBrokerEpoch StaleControllerEpoch StaleMemberEpoch StreamsInvalidTopology
-    StreamsInvalidTopologyEpoch StreamsTopologyDescriptionUpdateFailed StreamsTopologyFenced TelemetryTooLarge
-    ThrottlingQuotaExceeded TopicAlreadyExists TopicAuthorizationFailed TopicDeletionDisabled
-    TransactionAbortable TransactionCoordinatorFenced TransactionalIdAuthorizationFailed
-    TransactionalIdNotFound UnacceptableCredential UnknownControllerId UnknownLeaderEpoch UnknownMemberId
-    UnknownProducerId UnknownServerError UnknownSubscriptionId UnknownTopicId UnknownTopicOrPartition
-    UnreleasedInstanceId UnstableOffsetCommit UnsupportedAssignor UnsupportedCompressionType
-    UnsupportedEndpointType UnsupportedForMessageFormat UnsupportedSaslMechanism UnsupportedVersion
-    VoterNotFound }
-fields! { chronik_net_codec::Fault: code message }
-methods! { chronik_net_codec::Fault: is_none }
-fields! { chronik_net_codec::FetchPartition: current_leader_epoch fetch_offset high_watermark
-    last_fetched_epoch log_start_offset partition partition_max_bytes replica_directory_id }
-methods! { chronik_net_codec::FetchPartition: from_offset }
-fields! { chronik_net_codec::FetchPartitionResponse: aborted_transactions current_leader diverging_epoch error
-    high_watermark last_stable_offset log_start_offset partition preferred_read_replica records snapshot_id }
-methods! { chronik_net_codec::FetchPartitionResponse: record_bytes refused }
-fields! { chronik_net_codec::FetchRequest: cluster_id forgotten_topics isolation_level max_bytes max_wait_ms
-    min_bytes rack_id replica_epoch replica_id session_epoch session_id topics }
-methods! { chronik_net_codec::FetchRequest: decode decode_slice encode }
-fields! { chronik_net_codec::FetchResponse: error node_endpoints session_id throttle_time_ms topics }
-methods! { chronik_net_codec::FetchResponse: decode decode_slice encode }
-fields! { chronik_net_codec::FetchTopic: partitions topic }
-fields! { chronik_net_codec::FetchTopicResponse: partitions topic }
-fields! { chronik_net_codec::FinalizedFeature: level name }
-fields! { chronik_net_codec::ForgottenTopic: partitions topic }
-fields! { chronik_net_codec::FrameLengthError: announced max }
-methods! { chronik_net_codec::FrameReader: end_struct into_rest new nullable_bytes nullable_string rest
-    set_flexible string }
-fields! { chronik_net_codec::MetadataBroker: host node_id port rack }
-fields! { chronik_net_codec::MetadataHead: brokers cluster_id controller_id partition_count_hint
-    throttle_time_ms topic_count }
-fields! { chronik_net_codec::MetadataPartition: error in_sync_replicas leader_epoch leader_id offline_replicas
-    partition replicas }
-fields! { chronik_net_codec::MetadataRequest: allow_auto_topic_creation include_cluster_authorized_operations
-    include_topic_authorized_operations topics }
-methods! { chronik_net_codec::MetadataRequest: decode decode_slice encode }
-fields! { chronik_net_codec::MetadataRequestTopic: name topic_id }
-fields! { chronik_net_codec::MetadataResponse: brokers cluster_id cluster_operations controller_id error
-    throttle_time_ms topics }
-methods! { chronik_net_codec::MetadataResponse: decode decode_slice }
-fields! { chronik_net_codec::MetadataTopic: authorized_operations error is_internal name partition_count
-    topic_id }
-methods! { chronik_net_codec::MetadataWriter: finish new partition topic }
-fields! { chronik_net_codec::NodeEndpoint: host node_id port rack }
-fields! { chronik_net_codec::PartitionListing: error in_sync_replicas leader_epoch leader_id offline_replicas
-    partition replicas }
-fields! { chronik_net_codec::ProducePartition: index records }
-fields! { chronik_net_codec::ProducePartitionResponse: base_offset current_leader error error_message index
-    log_append_time_ms log_start_offset record_errors }
-methods! { chronik_net_codec::ProducePartitionResponse: refused }
-fields! { chronik_net_codec::ProduceRequest: acks timeout_ms topics transactional_id }
-methods! { chronik_net_codec::ProduceRequest: decode decode_slice encode }
-fields! { chronik_net_codec::ProduceResponse: node_endpoints throttle_time_ms topics }
-methods! { chronik_net_codec::ProduceResponse: decode decode_slice encode }
-fields! { chronik_net_codec::ProduceTopic: partitions topic }
-fields! { chronik_net_codec::ProduceTopicResponse: partitions topic }
-methods! { chronik_net_codec::Reader: array_length bool bytes_length end_struct i16 i32 i32_array i64 i8 left
-    new nullable_array_length nullable_string of_record set_flexible string string_length take unsigned_varint
-    uuid varint varlong }
-fields! { chronik_net_codec::RecordError: batch_index message }
-items! { chronik_net_codec::Request: AddOffsetsToTxn AddPartitionsToTxn AddRaftVoter AlterClientQuotas
-    AlterConfigs AlterPartitionReassignments AlterReplicaLogDirs AlterUserScramCredentials ApiVersions
-    CreateAcls CreateDelegationToken CreatePartitions CreateTopics DeleteAcls DeleteGroups DeleteRecords
-    DeleteTopics DescribeAcls DescribeClientQuotas DescribeCluster DescribeConfigs DescribeDelegationToken
-    DescribeGroups DescribeLogDirs DescribeProducers DescribeQuorum DescribeTopicPartitions
-    DescribeTransactions DescribeUserScramCredentials ElectLeaders EndTxn ExpireDelegationToken Fetch
-    FindCoordinator GetTelemetrySubscriptions Heartbeat IncrementalAlterConfigs InitProducerId JoinGroup
-    LeaveGroup ListConfigResources ListGroups ListOffsets ListPartitionReassignments ListTransactions Metadata
-    Modern OffsetCommit OffsetDelete OffsetFetch OffsetForLeaderEpoch Produce PushTelemetry RemoveRaftVoter
-    RenewDelegationToken SaslAuthenticate SaslHandshake SyncGroup TxnOffsetCommit UnregisterBroker
-    UnregisterController UpdateFeatures WriteTxnMarkers }
-methods! { chronik_net_codec::Request: api }
-fields! { chronik_net_codec::RequestHeader: api api_version client_id correlation_id }
-methods! { chronik_net_codec::RequestHeader: decode_response_header encode response_writer }
-fields! { chronik_net_codec::RequestPrefix: api_key api_version correlation_id }
-methods! { chronik_net_codec::RequestPrefix: decode }
-items! { chronik_net_codec::Response: AddOffsetsToTxn AddPartitionsToTxn AddRaftVoter AlterClientQuotas
-    AlterConfigs AlterPartitionReassignments AlterReplicaLogDirs AlterUserScramCredentials ApiVersions
-    CreateAcls CreateDelegationToken CreatePartitions CreateTopics DeleteAcls DeleteGroups DeleteRecords
-    DeleteTopics DescribeAcls DescribeClientQuotas DescribeCluster DescribeConfigs DescribeDelegationToken
-    DescribeGroups DescribeLogDirs DescribeProducers DescribeQuorum DescribeTopicPartitions
-    DescribeTransactions DescribeUserScramCredentials ElectLeaders EndTxn ExpireDelegationToken Fetch
-    FindCoordinator GetTelemetrySubscriptions Heartbeat IncrementalAlterConfigs InitProducerId JoinGroup
-    LeaveGroup ListConfigResources ListGroups ListOffsets ListPartitionReassignments ListTransactions Metadata
-    Modern OffsetCommit OffsetDelete OffsetFetch OffsetForLeaderEpoch Produce PushTelemetry RemoveRaftVoter
-    RenewDelegationToken SaslAuthenticate SaslHandshake SyncGroup TxnOffsetCommit UnregisterBroker
-    UnregisterController UpdateFeatures WriteTxnMarkers }
-methods! { chronik_net_codec::Response: api set_throttle_ms }
-methods! { chronik_net_codec::ResponseFrame: bare into_slices length slices to_contiguous }
-fields! { chronik_net_codec::ShapeError: cause field }
-fields! { chronik_net_codec::SupportedFeature: max_version min_version name }
-fields! { chronik_net_codec::TopicListing: authorized_operations error is_internal name partitions topic_id }
-items! { chronik_net_codec::TopicRef: Id Name }
-methods! { chronik_net_codec::TopicRef: id name }
-fields! { chronik_net_codec::TxnMarker: commits coordinator_epoch producer_epoch producer_id topics
-    transaction_version }
-items! { chronik_net_codec::WireError: NegativeLength NotUtf8 OverlongVarint StringTooLong TagSize
-    TooManyElements TooShort UnexpectedNull }
-fields! { chronik_net_codec::WriteTxnMarkersRequest: markers }
-methods! { chronik_net_codec::WriteTxnMarkersRequest: decode }
-methods! { chronik_net_codec::Writer: bool end_struct finish i16 i32 i32_array i64 i8 length new null_length
-    nullable_string refuse set_flexible spliced_bytes string unsigned_varint uuid }
 items! { chronik_net_codec::modern: Acknowledged Acknowledgement Acquired AlterShareOffsets AlteredStart
     Assignment ChangedOffsets ConsumerHeartbeat ConsumerMember Copartition DeleteShareOffsets DeletedStarts
     Delivery DescribeGroups DescribeShareOffsets DescribeShareOffsetsGroup Described DescribedGroup
@@ -2289,89 +1529,6 @@ items! { chronik_net_codec::modern: Acknowledged Acknowledgement Acquired AlterS
     ShareMember ShareTopic Start Status StreamsHeartbeat StreamsHeartbeatResponse StreamsMember Subtopology
     SubtopologyDescription TaskIds TaskOffset Tasks TopicPartitions TopicRows Topology TopologyDescription
     UserEndpoint }
-fields! { chronik_net_codec::modern::Acknowledged: batches partition }
-fields! { chronik_net_codec::modern::Acknowledgement: first_offset last_offset types }
-fields! { chronik_net_codec::modern::Acquired: delivery_count first_offset last_offset }
-fields! { chronik_net_codec::modern::AlterShareOffsets: group_id topics }
-fields! { chronik_net_codec::modern::AlteredStart: fault partition }
-fields! { chronik_net_codec::modern::ConsumerHeartbeat: assignor group_id instance_id member_epoch member_id
-    owned rack_id rebalance_timeout_ms topic_names topic_regex }
-fields! { chronik_net_codec::modern::ConsumerMember: assignment client_host client_id instance_id member_epoch
-    member_id member_type rack_id target topic_names topic_regex }
-fields! { chronik_net_codec::modern::Copartition: repartition_sources source_regexes sources }
-fields! { chronik_net_codec::modern::DeleteShareOffsets: group_id topics }
-fields! { chronik_net_codec::modern::DeletedStarts: fault topic_id topic_name }
-fields! { chronik_net_codec::modern::Delivery: acknowledge_fault acquired fault leader partition records }
-methods! { chronik_net_codec::modern::Delivery: empty has_news refused }
-fields! { chronik_net_codec::modern::DescribeGroups: group_ids include_authorized_operations
-    include_description }
-fields! { chronik_net_codec::modern::DescribeShareOffsets: groups }
-fields! { chronik_net_codec::modern::DescribeShareOffsetsGroup: group_id topics }
-fields! { chronik_net_codec::modern::DescribedStreamsGroup: assignment_epoch assignor authorized_operations
-    description description_status fault group_epoch group_id members state topology }
-fields! { chronik_net_codec::modern::DescribedSubtopology: changelogs id repartition_sinks repartition_sources
-    sources }
-fields! { chronik_net_codec::modern::DescribedTopology: epoch subtopologies }
-fields! { chronik_net_codec::modern::DescriptionUpdate: description group_id member_id topology_epoch }
-fields! { chronik_net_codec::modern::DescriptionUpdated: fault throttle_time_ms }
-fields! { chronik_net_codec::modern::EndpointPartitions: active endpoint standby }
-fields! { chronik_net_codec::modern::GlobalStoreDescription: processor source }
-fields! { chronik_net_codec::modern::GroupHeartbeatResponse: assignment fault heartbeat_interval_ms
-    member_epoch member_id throttle_time_ms }
-fields! { chronik_net_codec::modern::GroupStarts: fault group_id topics }
-fields! { chronik_net_codec::modern::InternalTopic: configs name partitions replication_factor }
-fields! { chronik_net_codec::modern::KeyValue: key value }
-fields! { chronik_net_codec::modern::LeaderNode: host node_id port rack }
-items! { chronik_net_codec::modern::ModernRequest: AlterShareGroupOffsets ConsumerGroupDescribe
-    ConsumerGroupHeartbeat DeleteShareGroupOffsets DescribeShareGroupOffsets ShareAcknowledge ShareFetch
-    ShareGroupDescribe ShareGroupHeartbeat StreamsGroupDescribe StreamsGroupHeartbeat
-    StreamsGroupTopologyDescriptionUpdate }
-methods! { chronik_net_codec::modern::ModernRequest: api groups read write }
-items! { chronik_net_codec::modern::ModernResponse: AlterShareGroupOffsets ConsumerGroupDescribe
-    ConsumerGroupHeartbeat DeleteShareGroupOffsets DescribeShareGroupOffsets ShareAcknowledge ShareFetch
-    ShareGroupDescribe ShareGroupHeartbeat StreamsGroupDescribe StreamsGroupHeartbeat
-    StreamsGroupTopologyDescriptionUpdate }
-methods! { chronik_net_codec::modern::ModernResponse: api extend read write }
-fields! { chronik_net_codec::modern::NamedTopic: topic_name }
-fields! { chronik_net_codec::modern::NewStart: partition start_offset }
-fields! { chronik_net_codec::modern::NewStarts: partitions topic_name }
-fields! { chronik_net_codec::modern::NodeDescription: kind name sink_topic source_topics stores successors }
-fields! { chronik_net_codec::modern::PartitionLeader: epoch node_id }
-methods! { chronik_net_codec::modern::PartitionLeader: UNKNOWN }
-fields! { chronik_net_codec::modern::Receipt: fault leader partition }
-fields! { chronik_net_codec::modern::ShareAcknowledge: group_id is_renewal member_id session_epoch topics }
-fields! { chronik_net_codec::modern::ShareAcknowledgeResponse: fault lock_timeout_ms nodes throttle_time_ms
-    topics }
-fields! { chronik_net_codec::modern::ShareFetch: acquire_mode batch_size forgotten group_id is_renewal
-    max_bytes max_records max_wait_ms member_id min_bytes session_epoch topics }
-fields! { chronik_net_codec::modern::ShareFetchResponse: fault lock_timeout_ms nodes throttle_time_ms topics }
-fields! { chronik_net_codec::modern::ShareHeartbeat: group_id member_epoch member_id rack_id topic_names }
-fields! { chronik_net_codec::modern::ShareMember: assignment client_host client_id member_epoch member_id
-    rack_id topic_names }
-fields! { chronik_net_codec::modern::Start: fault lag leader_epoch partition start_offset }
-fields! { chronik_net_codec::modern::Status: code detail }
-methods! { chronik_net_codec::modern::Status: ASSIGNMENT_DELAYED INCORRECTLY_PARTITIONED_TOPICS
-    MISSING_INTERNAL_TOPICS MISSING_SOURCE_TOPICS SHUTDOWN_APPLICATION STALE_TOPOLOGY }
-fields! { chronik_net_codec::modern::StreamsHeartbeat: active client_tags endpoint endpoint_epoch group_id
-    instance_id member_epoch member_id process_id rack_id rebalance_timeout_ms shutdown_application standby
-    task_end_offsets task_offsets topology warmup }
-fields! { chronik_net_codec::modern::StreamsHeartbeatResponse: acceptable_recovery_lag active endpoint_epoch
-    endpoints fault heartbeat_interval_ms member_epoch member_id missing_topics recovery_lag standby status
-    task_offset_interval_ms throttle_time_ms wants_description warmup }
-fields! { chronik_net_codec::modern::StreamsMember: assignment client_host client_id client_tags endpoint
-    instance_id is_classic member_epoch member_id process_id rack_id target task_end_offsets task_offsets
-    topology_epoch }
-fields! { chronik_net_codec::modern::Subtopology: changelogs copartitions id repartition_sinks
-    repartition_sources source_regexes sources }
-methods! { chronik_net_codec::modern::Subtopology: inputs }
-fields! { chronik_net_codec::modern::SubtopologyDescription: id nodes }
-fields! { chronik_net_codec::modern::TaskOffset: offset partition subtopology_id }
-fields! { chronik_net_codec::modern::Tasks: active standby warmup }
-fields! { chronik_net_codec::modern::TopicPartitions: partitions topic_id topic_name }
-fields! { chronik_net_codec::modern::Topology: epoch subtopologies }
-methods! { chronik_net_codec::modern::Topology: topics }
-fields! { chronik_net_codec::modern::TopologyDescription: global_stores subtopologies }
-fields! { chronik_net_codec::modern::UserEndpoint: host port }
 items! { chronik_net_codec::peer_protocol: BODY_BYTES_MAX CLIENT_METRICS_FROM COMPACTION_FROM CONSOLE_FROM
     DISK_SPACE_FROM GROUPS_FROM KAFKA_4_4_FROM MIRRORS_FROM PIECES_FROM PIECE_BODY_BYTES_MAX SECURITY_FROM
     TIERING_FROM TRANSACTIONS_FROM VERSION_MAX VERSION_MIN WRITE_CACHING_FROM }
@@ -2409,47 +1566,21 @@ items! { chronik_raft::driver: Committed Compacted Driver DriverConfig DriverCou
     GroupInit Installed MemberChange MemberProgress NewGroup Outgoing Proposal Room entry_bytes }
 fields! { chronik_raft::driver::Committed: entries group }
 fields! { chronik_raft::driver::Compacted: group log_start turn }
-methods! { chronik_raft::driver::Driver: add_group applied ask_quorum awaits_turn campaign change_member
-    commit compact_to configuration contains counters create_group create_group_at evict_to feed group_count
-    has_quorum_contact has_work held_by_all hold_leader hurry_voters is_caught_up is_changing_members
-    is_hungry is_resting is_short last_index leadership led_bytes log_end_offset log_start may_propose new
-    next_wake_ms note_cached on_durable on_entries_fetched peer_found peer_lost persisted position_before
-    progress propose propose_configuration release remove_group report_snapshot report_unreachable
-    resting_count room_again run_ready set_announces_commits set_paced set_visits_max state step step_within
-    tail tail_bytes taken_bytes term tick transfer_leader uncommitted_bytes visits_max }
-fields! { chronik_raft::driver::DriverConfig: committed_bytes_per_ready_max election_ticks heartbeat_ticks
-    inflight_messages_max rest_ticks seed size_per_message_bytes_max tail_budget_bytes tick_ms
-    uncommitted_bytes_max }
 fields! { chronik_raft::driver::DriverCounters: appends_cut dropped_kind dropped_malformed dropped_refused
     dropped_unknown_group elections_begun entries_committed entries_written group_ticks leadership_changes
     messages_stepped proposals proposals_full readies rests states_written term_max visits wakes }
-fields! { chronik_raft::driver::DriverOutput: committed compacted contacts fetches heartbeats installed
-    leadership messages }
-methods! { chronik_raft::driver::DriverOutput: clear }
 fields! { chronik_raft::driver::EntryFetch: bytes_max group high low }
-fields! { chronik_raft::driver::GroupInit: entries file_term_runs flushed group state }
 fields! { chronik_raft::driver::Installed: data group log_start turn }
-items! { chronik_raft::driver::MemberChange: AddLearner Promote Remove }
 fields! { chronik_raft::driver::MemberProgress: is_recently_active is_voter matched peer }
-fields! { chronik_raft::driver::NewGroup: configuration_index group peer snapshot_data voters }
 fields! { chronik_raft::driver::Outgoing: group message to }
-fields! { chronik_raft::driver::Proposal: data kind }
 fields! { chronik_raft::driver::Room: bytes takes_one }
 items! { chronik_raft::error: LoadError ProposeError StepError }
-items! { chronik_raft::error::LoadError: Configuration Exists Gap NoPeer Refused StepsBack Terms }
-items! { chronik_raft::error::ProposeError: AlreadyMember ConfigurationBusy Full LastVoter NotCaughtUp
-    NotLeader NotMember Transferring UnknownGroup }
-items! { chronik_raft::error::StepError: Address Entries Kind NotNow PastEnd Range Refused Snapshot
-    UnknownGroup }
 items! { chronik_raft::frames: ENTRIES_MAX Encoded FrameFault HEARTBEATS_MAX decode decode_heartbeats encode
     encode_heartbeats }
 fields! { chronik_raft::frames::Encoded: parts small }
 items! { chronik_raft::frames::FrameFault: Form Kind Length Protobuf Version }
 items! { chronik_raft::leadership: Leadership }
-items! { chronik_raft::leadership::Leadership: Elected Follower Leader Unknown }
-methods! { chronik_raft::leadership::Leadership: term }
 items! { chronik_raft::membership: Members Step next_step }
-items! { chronik_raft::membership::Step: Change Reached Wait }
 items! { chronik_security: acl client principal quota sasl tls }
 items! { chronik_security::acl: AclSet Authorizer AuthorizerRules Binding CLUSTER_NAME Decision EVERY_NAME
     Filter Operation PatternFilter PatternType Permission Reason ResourceType check_principal }
@@ -2529,14 +1660,7 @@ items! { chronik_security::sasl::bearer::SettingsError: Audience Issuer Jwks Rea
 items! { chronik_security::sasl::bearer::TokenError: Algorithm Audience Claim Expired Issuer NoKeys NotJwt
     NotYet Signature UnknownKey }
 items! { chronik_security::sasl::client: ClientError ClientExchange }
-items! { chronik_security::sasl::client::ClientError: Iterations Malformed OtherExchange Over Server }
-methods! { chronik_security::sasl::client::ClientExchange: bearer by_token first mechanism new step }
 items! { chronik_security::sasl::credential: Credential CredentialError ITERATIONS SALT_BYTES_MAX }
-fields! { chronik_security::sasl::credential::Credential: iterations }
-methods! { chronik_security::sasl::credential::Credential: as_decoy is_password of_password of_salted_password
-    with_decoy_secret }
-items! { chronik_security::sasl::credential::CredentialError: Salt SaltedPassword TooFewIterations
-    TooManyIterations }
 items! { chronik_security::sasl::delegation: Grant Secret Token fingerprint }
 fields! { chronik_security::sasl::delegation::Grant: expires_at_ms expires_at_ms_max issued_at_ms owner
     renewers requester }
@@ -2544,16 +1668,7 @@ methods! { chronik_security::sasl::delegation::Grant: concerns is_kept_by }
 methods! { chronik_security::sasl::delegation::Secret: credential hmac issue new read }
 fields! { chronik_security::sasl::delegation::Token: fingerprint grant id }
 items! { chronik_security::sasl::plain: PasswordCache PasswordCheck }
-methods! { chronik_security::sasl::plain::PasswordCache: new }
-methods! { chronik_security::sasl::plain::PasswordCheck: remembered run }
 items! { chronik_security::sasl::server: Decoy Exchange Login Refusal Step TokenCredential Verifiers }
-fields! { chronik_security::sasl::server::Decoy: iterations secret }
-methods! { chronik_security::sasl::server::Exchange: mechanism new step }
-fields! { chronik_security::sasl::server::Login: expires_at_ms shown token user }
-items! { chronik_security::sasl::server::Refusal: ActAsOther Credentials Malformed NoTokens OtherExchange Over
-    Token TooLong }
-items! { chronik_security::sasl::server::Step: CheckPassword Continue Done Refused }
-fields! { chronik_security::sasl::server::TokenCredential: credential expires_at_ms owner }
 items! { chronik_security::tls: Authority ClientAuth ClientSettings Files Issued Keeper LinkIdentity
     MappingRules Reloaded ServerIdentity TlsError TlsSettings TlsVersion client client_of expires_at_s expiry
     files is_for_host keeper links mint names principal rules server subject_name }
@@ -2573,30 +1688,14 @@ fields! { chronik_security::tls::TlsSettings: allow_dn_changes allow_san_changes
 items! { chronik_security::tls::TlsVersion: Tls12 Tls13 }
 methods! { chronik_security::tls::TlsVersion: parse }
 items! { chronik_security::tls::client: ClientSettings client client_of }
-fields! { chronik_security::tls::client::ClientSettings: identity trusted verify_host }
 items! { chronik_security::tls::expiry: DAY_S warning }
 items! { chronik_security::tls::files: ClientAuth Files TlsSettings TlsVersion }
-items! { chronik_security::tls::files::ClientAuth: None Requested Required }
-methods! { chronik_security::tls::files::ClientAuth: parse }
-fields! { chronik_security::tls::files::Files: by_name certificate key revoked trusted }
-fields! { chronik_security::tls::files::TlsSettings: allow_dn_changes allow_san_changes ciphers client_auth
-    files sessions versions }
-items! { chronik_security::tls::files::TlsVersion: Tls12 Tls13 }
-methods! { chronik_security::tls::files::TlsVersion: parse }
 items! { chronik_security::tls::keeper: Keeper Reloaded }
-fields! { chronik_security::tls::keeper::Reloaded: expires_at_s warnings }
 items! { chronik_security::tls::links: LinkIdentity is_for_host links }
-fields! { chronik_security::tls::links::LinkIdentity: client expires_at_s names server warnings }
 items! { chronik_security::tls::mint: Authority Issued }
-methods! { chronik_security::tls::mint::Authority: certificate_pem client key_pem load new node }
-fields! { chronik_security::tls::mint::Issued: certificate_pem key_pem }
 items! { chronik_security::tls::names: MappingRules expires_at_s principal subject_name }
-methods! { chronik_security::tls::names::MappingRules: apply parse }
 items! { chronik_security::tls::rules: MappingRules }
-methods! { chronik_security::tls::rules::MappingRules: apply parse }
 items! { chronik_security::tls::server: ServerIdentity server }
-fields! { chronik_security::tls::server::ServerIdentity: config expires_at_s names subject warnings }
-methods! { chronik_security::tls::server::ServerIdentity: serves }
 items! { chronik_text: file path rate_limit size suggest terminal }
 items! { chronik_text::file: BYTES_MAX Latin1 UTF8_MARK Utf16 decode read read_bytes }
 items! { chronik_text::file::Latin1: Everywhere InComments Nowhere }
@@ -2604,7 +1703,6 @@ items! { chronik_text::file::Utf16: BigEndian LittleEndian }
 methods! { chronik_text::file::Utf16: of }
 items! { chronik_text::path: expand_home }
 items! { chronik_text::rate_limit: LogRateLimit }
-methods! { chronik_text::rate_limit::LogRateLimit: is_due is_due_at }
 items! { chronik_text::size: human_size }
 items! { chronik_text::suggest: nearest }
 items! { chronik_text::terminal: printable printable_json printable_lines }
@@ -2657,8 +1755,6 @@ items! { chronik_wal::disk::os: OsDisk OsFile }
 items! { chronik_wal::disk::sim: SimCounts SimDisk SimFaults Survival }
 fields! { chronik_wal::disk::sim::SimCounts: bit_flips full names_lost no_descriptors read_errors sectors_lost
     sync_errors write_errors }
-methods! { chronik_wal::disk::sim::SimDisk: contents counts crash crash_after files flip_bit has_crashed new
-    plant revive set_faults steps take_latency_us used_bytes }
 fields! { chronik_wal::disk::sim::SimFaults: bit_flip capacity copy_on_write latency_us_max no_descriptor
     read_error sync_error write_error }
 items! { chronik_wal::disk::sim::Survival: All Random SyncedOnly }
@@ -2913,87 +2009,18 @@ items! { chronik_wal_format::batch: BatchError BatchHeader BatchInfo Batches CRC
     RecordError TimestampType assign batches check_crc leave_transaction mirrored must_open peek
     remove_producer removed sequence_plus split_first stamp_log_append_time store_crc store_max_timestamp
     validate_closed validate_produced validate_trusting_header }
-items! { chronik_wal_format::batch::BatchError: BadCrc BadLength BadMagic Decompression InvalidField
-    InvalidTimestamp MalformedRecord RefusedRecords TooLarge TrailingBytes Truncated UnknownCompression }
-methods! { chronik_wal_format::batch::BatchError: kafka_code record_errors }
-fields! { chronik_wal_format::batch::BatchHeader: attributes base_offset base_sequence base_timestamp crc
-    last_offset_delta leader_epoch length magic max_timestamp producer_epoch producer_id record_count }
-fields! { chronik_wal_format::batch::BatchInfo: attributes base_offset base_sequence base_timestamp crc
-    last_offset_delta leader_epoch max_timestamp producer_epoch producer_id record_count size_bytes }
-methods! { chronik_wal_format::batch::BatchInfo: compression compression_code entry_count has_delete_horizon
-    has_producer_id is_control is_transactional is_without_records last_offset last_sequence next_offset
-    timestamp_type }
-methods! { chronik_wal_format::batch::Batches: rest }
-fields! { chronik_wal_format::batch::ProduceLimits: key_required max_message_bytes timestamp_after_max_ms
-    timestamp_before_max_ms timestamp_type wall_ms }
-fields! { chronik_wal_format::batch::RecordError: index message }
-items! { chronik_wal_format::batch::TimestampType: CreateTime LogAppendTime }
 items! { chronik_wal_format::batch::mirrored: Cursor Fetched Fingerprint GAP_END_MAX MirrorError }
-methods! { chronik_wal_format::batch::mirrored::Cursor: convert end new next_fetch skip_to }
-fields! { chronik_wal_format::batch::mirrored::Fetched: aborted high_watermark records }
-methods! { chronik_wal_format::batch::mirrored::Fingerprint: of }
-items! { chronik_wal_format::batch::mirrored::MirrorError: BeyondEnd Diverged Invalid Overlap TooFar TooLarge
-    }
 items! { chronik_wal_format::batch::removed: beginning_at in_place_of is_hidden standing_for visible
     with_entry_count without_records }
 items! { chronik_wal_format::compress: CompressError Compression CompressionLevels DecompressCaps
     RATIO_FREE_BYTES compress_into decompress }
-items! { chronik_wal_format::compress::CompressError: Damaged Encoder TooLarge }
-items! { chronik_wal_format::compress::Compression: Gzip Lz4 None Snappy Zstd }
-methods! { chronik_wal_format::compress::Compression: from_code }
-fields! { chronik_wal_format::compress::CompressionLevels: gzip lz4 zstd }
-fields! { chronik_wal_format::compress::DecompressCaps: bytes_max ratio_max }
-methods! { chronik_wal_format::compress::DecompressCaps: output_max }
 items! { chronik_wal_format::layout: is_storable shard_of }
 items! { chronik_wal_format::planted: Bug is_planted plant }
-items! { chronik_wal_format::planted::Bug: AbortedBatchMirrored AbortedForgotten AbortedOffsetsCount
-    AbortsByMarkerOnly AcknowledgedBeforeCached AcquiredCountAsDone AheadOfOldSegment AnyMemberEpoch
-    AnyObjectCounts AssignedWhileOwned BackupSweptEarly BlockUnchecked CacheOverwritten CacheWindowUnbounded
-    CachedBehindGap CachedCountsAsMatched CachedInOldTerm CatchUpStateLost ClaimsForgotten ClearTakesWholeTerm
-    DeadLetterEarly DeadLetterNotRepeated DeletesProposed DiskLowIgnored DroppedUnseen EarlyAfterChange
-    EarlyByMajority EndMarkNotSynced ExpiredByFirstOffset GapNotFilled HardStateDropped HeartbeatAnsweredEarly
-    LatestBehindAcknowledged ListEntryAppliedTwice ListNotInState LocalStartAhead LocalStartIsLogStart
-    LogStartNotShared MarkerNotAwaited MirrorOpenToClients MirrorRewindsGroup MirroredAfterPromotion
-    MissingIsOutOfRange NoStartMarker OpenCompacted OrphanAboveList OutdatedDataIgnored PlacedCutOff
-    PlacedLeftBehind PlacedNotSynced PlacedTwice PlacedUnchecked PooledWhileRead ProducerStateCut
-    ProducersEvicted ProducersForgotten ProposedBeforePut QuorumUnchecked RecycledEarly RemoteCacheUnbounded
-    RestoreTrustsNewest RightsOutliveImage RightsOutlived ShareAnsweredEarly SourceEpochKept
-    SourceProducerKept StableOffsetAhead StaleBytesExposed StaleCacheReplayed TimeSearchLocalOnly
-    TombstoneDropped TombstoneNotBackedUp TombstoneRemovedEarly TransactionAcknowledgedEarly TrimmedAlone
-    TruncationSkipped UnreadableIsOrphan UploadsToAnyStore UploadsUnstable VerifiedByName WaiterByIndex
-    ZombieAdmitted }
 items! { chronik_wal_format::records: BatchBuilder Detail Glimpse Headers Marker Record RecordIter
     RecordSummary Records Retained STREAMED_BYTES_MAX find_timestamp glance partition_of_key recompress retain
     scan_records write_records }
-methods! { chronik_wal_format::records::BatchBuilder: base_offset build compression control is_empty
-    leader_epoch len new producer push push_with_headers size_bytes transactional }
-items! { chronik_wal_format::records::Detail: Batches Records }
-fields! { chronik_wal_format::records::Glimpse: has_key offset offset_delta timestamp }
-methods! { chronik_wal_format::records::Headers: is_empty len }
-fields! { chronik_wal_format::records::Marker: commits coordinator_epoch }
-methods! { chronik_wal_format::records::Marker: batch read }
-fields! { chronik_wal_format::records::Record: headers key offset offset_delta timestamp value }
-methods! { chronik_wal_format::records::RecordIter: next_record }
-fields! { chronik_wal_format::records::RecordSummary: has_key offset offset_delta timestamp }
-methods! { chronik_wal_format::records::Records: body info iter open }
-items! { chronik_wal_format::records::Retained: All None Some }
 items! { chronik_wal_format::store_settings: Cloud Credentials StoreSettings StoreUrl check_endpoint }
-items! { chronik_wal_format::store_settings::Cloud: Azure Google S3 }
-items! { chronik_wal_format::store_settings::Credentials: Environment File Instance }
-fields! { chronik_wal_format::store_settings::StoreSettings: ca_file credentials endpoint region url }
-items! { chronik_wal_format::store_settings::StoreUrl: Bucket Directory }
-methods! { chronik_wal_format::store_settings::StoreUrl: parse }
 items! { chronik_wal_format::types: KafkaOffset LeaderEpoch NodeId PeerId RaftGroupId RaftIndex ShardId Term
     WalSeq WalWriteNumber }
-methods! { chronik_wal_format::types::KafkaOffset: plus }
-methods! { chronik_wal_format::types::LeaderEpoch: UNKNOWN term }
-methods! { chronik_wal_format::types::RaftGroupId: METADATA }
-methods! { chronik_wal_format::types::RaftIndex: next }
-methods! { chronik_wal_format::types::Term: leader_epoch }
 items! { chronik_wal_remote: CONNECTIONS_MAX Cloud Credentials OpenError Store StoreSettings StoreUrl }
-items! { chronik_wal_remote::Cloud: Azure Google S3 }
-items! { chronik_wal_remote::Credentials: Environment File Instance }
 methods! { chronik_wal_remote::Store: directories execute list open url }
-fields! { chronik_wal_remote::StoreSettings: ca_file credentials endpoint region url }
-items! { chronik_wal_remote::StoreUrl: Bucket Directory }
-methods! { chronik_wal_remote::StoreUrl: parse }
