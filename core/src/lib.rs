@@ -62,6 +62,8 @@
 //!   another shard or node.
 //! - Every queue, wait list and buffer has a named bound.
 
+#![warn(unreachable_pub)]
+
 pub(crate) mod activity;
 #[doc(hidden)]
 pub mod admin;

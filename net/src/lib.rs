@@ -20,6 +20,8 @@
 //! - Record bytes are not copied between the socket buffer and the WAL, or when they are sent.
 //! - A cross-shard message is never lost, and it always wakes its receiver. Senders never block.
 
+#![warn(unreachable_pub)]
+
 pub mod acceptor;
 pub mod connection;
 pub mod frame_reader;

@@ -52,6 +52,7 @@
 //!
 //! An idle single-replica group uses about 1.6 KB of memory.
 
+#![warn(unreachable_pub)]
 // Messages and entries are protobuf structs with extra generated fields, so they are created with `default()`
 // and then filled in.
 #![allow(clippy::field_reassign_with_default)]

@@ -9,7 +9,7 @@ use chronik_wal::types::{RaftIndex, Term};
 /// Terms by index, starting at the log start index. That index belongs to the last compacted entry, and is
 /// included so that the entry just before the first retained one has a term.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TermRuns {
+pub(crate) struct TermRuns {
     /// First index and term of each run. Both are strictly increasing.
     runs: Vec<(RaftIndex, Term)>,
 }
@@ -17,13 +17,13 @@ pub struct TermRuns {
 impl TermRuns {
     /// Creates runs that begin at the log start: `(log_start.index, log_start.term)`.
     #[must_use]
-    pub fn starting_at(index: RaftIndex, term: Term) -> Self {
+    pub(crate) fn starting_at(index: RaftIndex, term: Term) -> Self {
         Self { runs: vec![(index, term)] }
     }
 
     /// Records the term of an entry. Entries must arrive in index order. If the index is already known, the
     /// runs are first truncated from that index on.
-    pub fn push(&mut self, index: RaftIndex, term: Term) {
+    pub(crate) fn push(&mut self, index: RaftIndex, term: Term) {
         self.truncate_from(index);
         let last = self.runs.last().map_or(Term(0), |(_, last)| *last);
         assert!(self.runs.is_empty() || term >= last, "terms never go down within a log");
@@ -33,14 +33,14 @@ impl TermRuns {
     }
 
     /// Removes the runs that begin at or above `index`.
-    pub fn truncate_from(&mut self, index: RaftIndex) {
+    pub(crate) fn truncate_from(&mut self, index: RaftIndex) {
         while self.runs.last().is_some_and(|(first, _)| *first >= index) {
             self.runs.pop();
         }
     }
 
     /// Drops the compacted part before `index`, so that the runs begin there.
-    pub fn compact_to(&mut self, index: RaftIndex) {
+    pub(crate) fn compact_to(&mut self, index: RaftIndex) {
         let covering = self.runs.partition_point(|(first, _)| *first <= index);
         self.runs.drain(..covering.saturating_sub(1));
         if let Some((first, _)) = self.runs.first_mut() {
@@ -50,14 +50,14 @@ impl TermRuns {
 
     /// Returns the term of the entry at this index, or `None` below the first run.
     #[must_use]
-    pub fn term(&self, index: RaftIndex) -> Option<Term> {
+    pub(crate) fn term(&self, index: RaftIndex) -> Option<Term> {
         let covering = self.runs.partition_point(|(first, _)| *first <= index);
         covering.checked_sub(1).map(|run| self.runs[run].1)
     }
 
     /// Returns the runs, oldest first.
     #[cfg(test)]
-    pub fn runs(&self) -> &[(RaftIndex, Term)] {
+    pub(crate) fn runs(&self) -> &[(RaftIndex, Term)] {
         &self.runs
     }
 }

@@ -41,6 +41,8 @@
 //!   that a crash interrupted.
 //! - Every length read from a disk or a producer is checked before it is used.
 
+#![warn(unreachable_pub)]
+
 pub mod disk;
 pub mod entry;
 pub mod epochs;

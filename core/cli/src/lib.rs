@@ -8,6 +8,8 @@
 //! They run on the main thread and reach the cluster only through `chronik-net-client`, so they can do nothing
 //! that the user's ACLs do not allow. Only tests use the broker's code.
 
+#![warn(unreachable_pub)]
+
 pub mod cluster_command;
 pub mod console;
 pub mod security_command;

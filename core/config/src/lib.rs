@@ -12,6 +12,8 @@
 //! Invariants: every value in a layer has been validated against its definition, so typed views never fail. A
 //! config that chronik does not act on is either harmless (`Support::Accepted`) or rejected.
 
+#![warn(unreachable_pub)]
+
 pub mod broker;
 pub mod cli;
 pub mod definition;

@@ -36,6 +36,8 @@
 //! - Each call gets exactly one response, at the latest when its append completes or times out, when the
 //!   rebalance it waits for ends, or when the coordinator is deactivated.
 
+#![warn(unreachable_pub)]
+
 #[doc(hidden)]
 pub mod api;
 pub mod modern;

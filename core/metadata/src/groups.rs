@@ -11,10 +11,10 @@ use chronik_core_coordinator::modern::assignors::Assignor;
 use chronik_core_coordinator::modern::{DeadLetterSettings, Kind, Limits, Settings, ShareSettings, StartAt};
 
 /// Maximum number of groups with their own configs. Every node keeps all of them in memory.
-pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
+pub(crate) const CONFIGURED_GROUPS_MAX: usize = 10_000;
 
 /// Group configs by group id. No entry is empty.
-pub type GroupConfigs = BTreeMap<String, Arc<ConfigMap>>;
+pub(crate) type GroupConfigs = BTreeMap<String, Arc<ConfigMap>>;
 
 /// The settings of all groups.
 #[derive(Clone, Debug, Default)]

@@ -19,6 +19,8 @@
 //! - Raft group ids and peer ids are never reused, and a re-created topic has a different id.
 //! - A partition leader in the snapshot is replaced only by a leader of a newer term, and is never erased.
 
+#![warn(unreachable_pub)]
+
 pub mod bootstrap;
 #[doc(hidden)]
 pub mod chunk_map;

@@ -31,6 +31,8 @@
 //! holds it is durable, except on topics with `write.caching` (rule 33). Every pending request has a
 //! deadline.
 
+#![warn(unreachable_pub)]
+
 mod caching;
 pub mod clients;
 mod context;

@@ -44,7 +44,7 @@ impl Source {
 
 /// The state of one client instance.
 #[derive(Debug)]
-pub struct Instance {
+pub(crate) struct Instance {
     /// The client and its selection.
     pub source: Arc<Source>,
     /// Identifies the selection. Every node computes the same id, so a client can push to any of them.
@@ -62,7 +62,7 @@ pub struct Instance {
 impl Instance {
     /// Returns the instance of a connection. Creates it if `slot` is empty, holds another instance, or holds a
     /// selection that is out of date. `describe` returns the client's principal and properties.
-    pub fn current<'a>(
+    pub(crate) fn current<'a>(
         slot: &'a mut Option<Box<Self>>,
         (id, subscriptions): (Uuid, &Arc<Subscriptions>),
         describe: impl FnOnce() -> (String, ClientProperties),
@@ -118,7 +118,7 @@ impl Instance {
     ///
     /// # Errors
     /// If it comes too early.
-    pub fn subscribe(&mut self, now_ms: u64) -> Result<(), Rejection> {
+    pub(crate) fn subscribe(&mut self, now_ms: u64) -> Result<(), Rejection> {
         if !std::mem::take(&mut self.may_subscribe_early) && now_ms < self.due_ms {
             return Err(Rejection::TooEarly);
         }
@@ -131,7 +131,7 @@ impl Instance {
     ///
     /// # Errors
     /// The first check that fails.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         request: &PushTelemetryRequest,
         bytes_max: usize,
@@ -157,7 +157,7 @@ impl Instance {
     }
 
     /// Records that the client will push no more. Its series then expire soon.
-    pub fn leave(&self, now_ms: u64) {
+    pub(crate) fn leave(&self, now_ms: u64) {
         self.source.left_ms.fetch_min(now_ms, Ordering::Relaxed);
     }
 

@@ -13,7 +13,7 @@
 //! Invariants: a shard never takes a lock of this module; a node decodes one push at a time; every series name
 //! starts with `kafka_client_`.
 
-pub mod instance;
+pub(crate) mod instance;
 mod otlp;
 mod series;
 mod store;
@@ -25,7 +25,7 @@ use chronik_wal::compress::{CompressError, Compression, DecompressCaps, decompre
 
 use self::instance::Source;
 use self::store::Store;
-pub use self::store::Usage;
+pub(crate) use self::store::Usage;
 use crate::metrics::Counter;
 
 /// The reason why a request is rejected.

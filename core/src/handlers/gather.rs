@@ -35,7 +35,11 @@ where
 
 /// Returns the part of a request for `shard`, creating it on first use. The cost of a request therefore
 /// depends on the shards that it uses, not on the total number of shards.
-pub fn slice_for<T>(slices: &mut Vec<(ShardId, T)>, shard: ShardId, begin: impl FnOnce() -> T) -> &mut T {
+pub(crate) fn slice_for<T>(
+    slices: &mut Vec<(ShardId, T)>,
+    shard: ShardId,
+    begin: impl FnOnce() -> T,
+) -> &mut T {
     let place = slices.iter().position(|(of, _)| *of == shard);
     let place = place.unwrap_or_else(|| {
         slices.push((shard, begin()));

@@ -25,7 +25,7 @@ const IN_FLIGHT_MAX: usize = 64;
 const NO_LISTENER: &str = "";
 
 /// Returns the handler of relayed requests for a shard.
-pub fn server(context: &Rc<HandlerContext>) -> Serve {
+pub(crate) fn server(context: &Rc<HandlerContext>) -> Serve {
     let (context, in_flight) = (Rc::downgrade(context), Rc::new(Cell::new(0)));
     Box::new(move |request, done| {
         let Some(context) = context.upgrade().filter(|_| in_flight.get() < IN_FLIGHT_MAX) else {

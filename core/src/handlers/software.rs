@@ -16,7 +16,7 @@ const LIBRDKAFKA_WRAPPERS: &str = "confluent-kafka-";
 
 /// Returns the level of trust in the batch headers from this client library.
 #[must_use]
-pub fn header_trust(name: &str, version: &str) -> HeaderTrust {
+pub(crate) fn header_trust(name: &str, version: &str) -> HeaderTrust {
     // Other wrappers mention librdkafka in their version: `0.36.2-librdkafka-2.3.0`.
     let is_librdkafka = name.starts_with(LIBRDKAFKA_WRAPPERS) || version.contains("librdkafka");
     match is_librdkafka || EXACT.contains(&name) {

@@ -56,7 +56,7 @@ impl Telemetry {
 
 /// Removes the two APIs from an ApiVersions response unless a subscription exists. Clients then send no
 /// telemetry requests at all. Clients that already know the APIs are still served.
-pub fn hide_unless_subscribed(snapshot: &Snapshot, response: &mut ApiVersionsResponse) {
+pub(crate) fn hide_unless_subscribed(snapshot: &Snapshot, response: &mut ApiVersionsResponse) {
     if snapshot.subscriptions.configs.is_empty() {
         let hidden = [ApiKey::GetTelemetrySubscriptions.key(), ApiKey::PushTelemetry.key()];
         response.apis.retain(|range| !hidden.contains(&range.api_key));
@@ -64,7 +64,7 @@ pub fn hide_unless_subscribed(snapshot: &Snapshot, response: &mut ApiVersionsRes
 }
 
 /// Handles a GetTelemetrySubscriptions request.
-pub fn subscribe(
+pub(crate) fn subscribe(
     snapshot: &Snapshot,
     connection: &mut Connection,
     header: &RequestHeader,
@@ -93,7 +93,7 @@ pub fn subscribe(
 }
 
 /// Checks a PushTelemetry request, and returns the future that stores its metrics.
-pub fn push(
+pub(crate) fn push(
     context: Rc<HandlerContext>,
     connection: &mut Connection,
     header: &RequestHeader,

@@ -63,14 +63,14 @@ impl std::fmt::Debug for Mirrors {
 }
 
 /// The settings of the sources, with their properties files read.
-pub struct Sources(BTreeMap<String, Access>);
+pub(crate) struct Sources(BTreeMap<String, Access>);
 
 impl Sources {
     /// Reads the properties files.
     ///
     /// # Errors
     /// If a file cannot be read or is invalid.
-    pub fn read(configs: &BTreeMap<String, SourceConfig>) -> Result<Self, String> {
+    pub(crate) fn read(configs: &BTreeMap<String, SourceConfig>) -> Result<Self, String> {
         let read = |(name, config): (&String, &SourceConfig)| {
             let mut access = Access::from_file(Some(&config.bootstrap), config.command_config.clone())
                 .map_err(|error| format!("mirrors.{name}.command_config: {error}"))?;

@@ -23,7 +23,7 @@ const WAIT: Duration = Duration::from_millis(20);
 const WAITS: usize = 10;
 
 /// The operating system's disk, with retries when file descriptors run out.
-pub struct DescriptorRetryDisk {
+pub(crate) struct DescriptorRetryDisk {
     files: Arc<FileCache>,
     warning: LogRateLimit,
 }
@@ -31,7 +31,7 @@ pub struct DescriptorRetryDisk {
 impl DescriptorRetryDisk {
     /// Creates a disk that frees descriptors by closing idle files in `files`.
     #[must_use]
-    pub fn new(files: Arc<FileCache>) -> Self {
+    pub(crate) fn new(files: Arc<FileCache>) -> Self {
         Self { files, warning: LogRateLimit::default() }
     }
 

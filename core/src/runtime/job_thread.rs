@@ -21,7 +21,7 @@ type Finished = (u64, Box<dyn Any + Send>);
 type Waiter = (IpAddr, OneShotSender<Box<dyn Any + Send>>);
 
 /// The thread and its queue.
-pub struct JobThread {
+pub(crate) struct JobThread {
     pool: HelperPool<Finished>,
     waiting: RefCell<BTreeMap<u64, Waiter>>,
     waiting_of_address_max: usize,
@@ -33,7 +33,11 @@ impl JobThread {
     ///
     /// # Errors
     /// If a file descriptor or thread cannot be created.
-    pub fn start(name: &str, waiting_max: usize, waiting_of_address_max: usize) -> io::Result<Rc<Self>> {
+    pub(crate) fn start(
+        name: &str,
+        waiting_max: usize,
+        waiting_of_address_max: usize,
+    ) -> io::Result<Rc<Self>> {
         let (sender, inbox) = mailbox::<Finished>(waiting_max)?;
         let inbox = inbox.bind()?;
         let pool = HelperPool::start(name, 1, waiting_max, &sender)?;
@@ -44,7 +48,7 @@ impl JobThread {
     }
 
     /// Runs a job for the client at `from`. Returns `None` if too many jobs are queued.
-    pub async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         from: IpAddr,
         job: impl FnOnce() -> T + Send + 'static,

@@ -5,11 +5,11 @@
 //! on the shard's own thread and makes no decisions. `job_thread.rs` runs slow work of the handlers on another
 //! thread.
 
-pub mod job_thread;
-pub mod links;
+pub(crate) mod job_thread;
+pub(crate) mod links;
 pub(crate) mod pace;
-pub mod pump;
-pub mod router;
+pub(crate) mod pump;
+pub(crate) mod router;
 mod turn_file;
 mod wal_task;
 

@@ -324,7 +324,7 @@ impl Router {
 
 /// Sends the messages that connections have queued for other shards. Runs once per loop iteration, after all
 /// ready tasks have run.
-pub async fn flush_outgoing(router: Rc<Router>) {
+pub(crate) async fn flush_outgoing(router: Rc<Router>) {
     loop {
         router.gathered.wait().await;
         if !router.flush() {

@@ -19,6 +19,8 @@
 //! - A password that one node rejected is not tried on the others.
 //! - No record is skipped without the caller being told.
 
+#![warn(unreachable_pub)]
+
 pub mod access;
 pub mod brokers;
 pub mod client;

@@ -22,6 +22,8 @@
 //! - A request either decodes completely or the connection is closed. ApiVersions is the only API for which a
 //!   request with an unsupported version gets a response.
 
+#![warn(unreachable_pub)]
+
 mod api;
 mod api_versions;
 mod create_topics;

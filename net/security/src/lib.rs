@@ -12,6 +12,8 @@
 //! - A secret never appears in `Debug` output, an error or a log line.
 //! - Lengths received from a peer are never trusted, and text from a peer is never sliced without a check.
 
+#![warn(unreachable_pub)]
+
 pub mod acl;
 pub mod client;
 pub mod principal;

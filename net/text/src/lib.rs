@@ -4,6 +4,8 @@
 //! typo stands for. [`terminal`] makes text from clients safe to print, and [`rate_limit`] rate-limits warnings.
 //! [`size`] formats byte counts.
 
+#![warn(unreachable_pub)]
+
 pub mod file;
 pub mod path;
 pub mod rate_limit;

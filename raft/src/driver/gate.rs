@@ -90,17 +90,17 @@ impl Gate {
 
     /// Returns whether the window has shrunk because elections get no responses. Early retries are then
     /// pointless.
-    pub fn is_narrow(&self) -> bool {
+    pub(crate) fn is_narrow(&self) -> bool {
         self.window < WINDOW_FIRST
     }
 
     /// Returns whether the group is waiting for a permit.
-    pub fn is_waiting_for_permit(&self, slot: usize) -> bool {
+    pub(crate) fn is_waiting_for_permit(&self, slot: usize) -> bool {
         self.in_line.contains_key(&slot)
     }
 
     /// Requests a permit. If this returns false, the group is queued and is later returned by [`Self::next`].
-    pub fn admit(&mut self, slot: usize, cause: Cause, now_ms: u64) -> bool {
+    pub(crate) fn admit(&mut self, slot: usize, cause: Cause, now_ms: u64) -> bool {
         if self.standing.contains_key(&slot) {
             return true;
         }
@@ -133,7 +133,7 @@ impl Gate {
     }
 
     /// Grants a free permit to the next queued group and returns that group's slot.
-    pub fn next(&mut self, now_ms: u64) -> Option<usize> {
+    pub(crate) fn next(&mut self, now_ms: u64) -> Option<usize> {
         if self.standing.len() >= self.window {
             return None;
         }
@@ -144,7 +144,7 @@ impl Gate {
     }
 
     /// Revokes the permits that have expired.
-    pub fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         while let Some((until_ms, slot)) = self.ends.first().copied() {
             if until_ms > now_ms {
                 return;
@@ -159,39 +159,39 @@ impl Gate {
     }
 
     /// Records that a peer has responded to this group's election.
-    pub fn answered(&mut self, slot: usize) {
+    pub(crate) fn answered(&mut self, slot: usize) {
         if let Some(place) = self.standing.get_mut(&slot) {
             place.is_answered = true;
         }
     }
 
     /// Records that this replica has won the election.
-    pub fn won(&mut self, slot: usize) {
+    pub(crate) fn won(&mut self, slot: usize) {
         self.window = (self.window + 1).min(WINDOW_MAX);
         self.forget(slot);
     }
 
     /// Releases the group's permit.
-    pub fn ended(&mut self, slot: usize) {
+    pub(crate) fn ended(&mut self, slot: usize) {
         if let Some(place) = self.standing.remove(&slot) {
             self.ends.remove(&(place.until_ms, slot));
         }
     }
 
     /// Releases the group's permit and removes it from the queue, because it no longer needs an election.
-    pub fn forget(&mut self, slot: usize) {
+    pub(crate) fn forget(&mut self, slot: usize) {
         self.ended(slot);
         self.leave_queue(slot);
     }
 
     /// Restores at least the initial window after a peer connection is established, because earlier
     /// unanswered elections are no longer relevant.
-    pub fn link_up(&mut self) {
+    pub(crate) fn link_up(&mut self) {
         self.window = self.window.max(WINDOW_FIRST);
     }
 
     /// Returns the next time at which a queued group may be admitted.
-    pub fn due_ms(&self) -> Option<u64> {
+    pub(crate) fn due_ms(&self) -> Option<u64> {
         (!self.in_line.is_empty()).then(|| self.ends.first().map_or(0, |(until_ms, _)| *until_ms))
     }
 }

@@ -135,7 +135,7 @@ pub(crate) struct Asking {
 
 impl Asking {
     /// Returns the request number encoded as a heartbeat context.
-    pub fn context(&self) -> Bytes {
+    pub(crate) fn context(&self) -> Bytes {
         Bytes::copy_from_slice(&self.question.to_le_bytes())
     }
 }

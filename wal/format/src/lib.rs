@@ -11,6 +11,8 @@
 //! # Invariants
 //! - Every length read from a batch is checked before it is used, and decompression is bounded.
 
+#![warn(unreachable_pub)]
+
 pub mod batch;
 pub mod compress;
 pub mod layout;

@@ -10,6 +10,8 @@
 //! - No error contains a secret.
 //! - The cloud's metadata service is queried only if the credentials are set to `instance`.
 
+#![warn(unreachable_pub)]
+
 mod bounded;
 mod connect;
 mod keys;

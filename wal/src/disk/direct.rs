@@ -16,7 +16,7 @@ use super::yielding::yield_core;
 const BUFFER_BYTES: usize = 2 << 20;
 /// Minimum size of an O_DIRECT write. Below it, waiting for the disk costs more than allocating page cache
 /// pages.
-pub const BYTES_MIN: usize = 64 << 10;
+pub(crate) const BYTES_MIN: usize = 64 << 10;
 
 /// Number of bytes copied into the buffer between opportunities to yield the core.
 const COPY_STEP_BYTES: usize = 64 << 10;
@@ -30,7 +30,7 @@ thread_local! {
 ///
 /// An O_DIRECT write must not share a page with a buffered write. If Linux finds that page dirty when the
 /// O_DIRECT write completes, it fails the file's next fdatasync.
-pub fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, usize) {
+pub(crate) fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, usize) {
     let within = (position % page_bytes as u64) as usize;
     let head = (page_bytes - within) % page_bytes;
     if head >= total {
@@ -45,7 +45,7 @@ pub fn whole_pages(position: u64, total: usize, page_bytes: usize) -> (usize, us
 ///
 /// # Errors
 /// If the write fails.
-pub fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
+pub(crate) fn write(file: &File, slices: &[&[u8]], position: u64) -> io::Result<bool> {
     // Aligned memory needs no copy, so a thread that only fills WAL segments keeps no buffer.
     if let [blocks] = slices
         && blocks.as_ptr().addr().is_multiple_of(BLOCK_BYTES)
@@ -103,7 +103,7 @@ fn write_blocks(file: &File, mut blocks: &[u8], mut at: u64) -> io::Result<bool>
 ///
 /// # Errors
 /// If the read fails.
-pub fn read(file: &File, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>> {
+pub(crate) fn read(file: &File, buffer: &mut [u8], position: u64) -> io::Result<Option<usize>> {
     let mut done = 0;
     while done < buffer.len() {
         match file.read_at(&mut buffer[done..], position + done as u64) {

@@ -43,7 +43,7 @@ impl ModernGroups {
 }
 
 impl ModernGroup {
-    pub fn describe_consumers(&self, topics: &dyn Topics) -> ModernResponse {
+    pub(crate) fn describe_consumers(&self, topics: &dyn Topics) -> ModernResponse {
         let group = self.described(|member_id, member, profile| ConsumerMember {
             member_id,
             instance_id: profile.instance_id,
@@ -60,7 +60,7 @@ impl ModernGroup {
         ModernResponse::ConsumerGroupDescribe([group].into_iter().collect())
     }
 
-    pub fn describe_sharers(&self, topics: &dyn Topics) -> ModernResponse {
+    pub(crate) fn describe_sharers(&self, topics: &dyn Topics) -> ModernResponse {
         let group = self.described(|member_id, member, profile| ShareMember {
             member_id,
             rack_id: profile.rack_id,
@@ -73,7 +73,7 @@ impl ModernGroup {
         ModernResponse::ShareGroupDescribe([group].into_iter().collect())
     }
 
-    pub fn describe_streams(&self, asked: &DescribeGroups) -> ModernResponse {
+    pub(crate) fn describe_streams(&self, asked: &DescribeGroups) -> ModernResponse {
         let DescribedGroup {
             fault,
             group_id,

@@ -59,17 +59,17 @@ pub(super) struct ModernGroup {
 
 impl ModernGroup {
     /// Creates an empty group whose records are marked as changed.
-    pub fn new(id: Name, kind: Kind) -> Box<Self> {
+    pub(crate) fn new(id: Name, kind: Kind) -> Box<Self> {
         let changed = [Part::Group, Part::TargetEpoch].into();
         Box::new(Self { id, kind, epoch: 1, target_epoch: 1, changed, ..Self::default() })
     }
 
-    pub fn limits(&self) -> Limits {
+    pub(crate) fn limits(&self) -> Limits {
         self.settings.of(self.kind)
     }
 
     /// Increments the group epoch, at most once per event, after a change that affects the target assignment.
-    pub fn raise_epoch(&mut self) {
+    pub(crate) fn raise_epoch(&mut self) {
         if !std::mem::replace(&mut self.has_new_epoch, true) {
             self.epoch = self.epoch.saturating_add(1);
         }
@@ -77,7 +77,7 @@ impl ModernGroup {
     }
 
     /// Finishes the current event and returns the records that it changed.
-    pub fn take_changed(&mut self) -> BTreeSet<Part> {
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<Part> {
         self.has_new_epoch = false;
         let unused = self.patterns.iter().filter(|(_, pattern)| pattern.member_count == 0);
         self.changed.extend(unused.map(|(text, _)| Part::Regex(text.clone())));
@@ -86,7 +86,7 @@ impl ModernGroup {
     }
 
     /// Returns the group state, as Kafka names it.
-    pub fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         match self.kind {
             _ if self.members.is_empty() => "Empty",
             Kind::Share => "Stable",
@@ -98,18 +98,18 @@ impl ModernGroup {
     }
 
     /// Whether a member is fully reconciled at the group epoch.
-    pub fn is_settled(&self, member: &Member) -> bool {
+    pub(crate) fn is_settled(&self, member: &Member) -> bool {
         member.current.epoch == self.epoch && member.current.progress == Progress::Stable
     }
 
-    pub fn insert(&mut self, id: &Name, member: Member) {
+    pub(crate) fn insert(&mut self, id: &Name, member: Member) {
         self.count_profile(id, &member.profile, true);
         self.count_owned(id, &member.current, true);
         self.members.insert(id.clone(), member);
         self.changed.extend(Part::of_member(id));
     }
 
-    pub fn remove(&mut self, id: &Name) -> Option<Member> {
+    pub(crate) fn remove(&mut self, id: &Name) -> Option<Member> {
         let member = self.members.remove(id)?;
         self.count_profile(id, &member.profile, false);
         self.count_owned(id, &member.current, false);
@@ -118,7 +118,7 @@ impl ModernGroup {
     }
 
     /// Sets a member's profile. Returns whether it changed.
-    pub fn set_profile(&mut self, id: &Name, profile: Profile) -> bool {
+    pub(crate) fn set_profile(&mut self, id: &Name, profile: Profile) -> bool {
         let Some(member) = self.members.get_mut(id).filter(|member| member.profile != profile) else {
             return false;
         };
@@ -129,7 +129,7 @@ impl ModernGroup {
         true
     }
 
-    pub fn set_current(&mut self, id: &Name, current: Current) {
+    pub(crate) fn set_current(&mut self, id: &Name, current: Current) {
         let Some(member) = self.members.get_mut(id).filter(|member| member.current != current) else {
             return;
         };
@@ -141,7 +141,7 @@ impl ModernGroup {
         self.changed.insert(Part::Current(id.clone()));
     }
 
-    pub fn set_target(&mut self, id: &Name, target: Units) {
+    pub(crate) fn set_target(&mut self, id: &Name, target: Units) {
         if let Some(member) = self.members.get_mut(id).filter(|member| member.target != target) {
             member.target = target;
             self.changed.insert(Part::Target(id.clone()));
@@ -149,18 +149,18 @@ impl ModernGroup {
     }
 
     /// Returns the members that are assigned a unit or have yet to revoke it.
-    pub fn owners_of<'a>(&'a self, unit: &'a Unit) -> impl Iterator<Item = &'a Name> {
+    pub(crate) fn owners_of<'a>(&'a self, unit: &'a Unit) -> impl Iterator<Item = &'a Name> {
         let from = self.owners.range((unit.clone(), Name::default())..);
         from.take_while(move |(owned, _)| owned == unit).map(|(_, member)| member)
     }
 
     /// Returns the member that holds an instance id.
-    pub fn holder_of(&self, instance_id: &str) -> Option<&Name> {
+    pub(crate) fn holder_of(&self, instance_id: &str) -> Option<&Name> {
         self.instances.get(instance_id)
     }
 
     /// Looks up a member by id. If an instance id is given, the member must hold it.
-    pub fn identify(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
+    pub(crate) fn identify(&self, id: &str, instance_id: Option<&str>) -> Result<&Member, ErrorCode> {
         if let Some(instance_id) = instance_id
             && **self.holder_of(instance_id).ok_or(ErrorCode::UnknownMemberId)? != *id
         {
@@ -170,12 +170,12 @@ impl ModernGroup {
     }
 
     /// Whether the group is non-empty and all members use the classic protocol.
-    pub fn is_all_classic(&self) -> bool {
+    pub(crate) fn is_all_classic(&self) -> bool {
         self.classic_count > 0 && self.classic_count == self.members.len()
     }
 
     /// Returns the names of all topics that the target assignment depends on.
-    pub fn topic_names(&self) -> BTreeSet<&Name> {
+    pub(crate) fn topic_names(&self) -> BTreeSet<&Name> {
         let used = self.patterns.values().filter(|pattern| pattern.member_count > 0);
         let matched = used.flat_map(|pattern| &pattern.topics);
         let of_topology = self.application.topology.iter().flat_map(|topology| topology.topics());
@@ -183,7 +183,7 @@ impl ModernGroup {
     }
 
     /// Whether some member reads a topic.
-    pub fn reads(&self, topic: &str) -> bool {
+    pub(crate) fn reads(&self, topic: &str) -> bool {
         let mut inputs = self.application.subtopologies().iter().flat_map(|part| part.inputs());
         self.subscribers.contains_key(topic)
             || self.patterns.values().any(|pattern| pattern.topics.contains(topic))
@@ -191,7 +191,7 @@ impl ModernGroup {
     }
 
     /// Returns the names of the topics that a member subscribes to, possibly with duplicates.
-    pub fn subscription<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a Name> {
+    pub(crate) fn subscription<'a>(&'a self, member: &'a Member) -> impl Iterator<Item = &'a Name> {
         let pattern = member.profile.topic_regex.as_ref().and_then(|text| self.patterns.get(text));
         let matched = pattern.into_iter().flat_map(|pattern| pattern.topics.difference(&member.hidden));
         member.profile.topic_names.iter().chain(matched)

@@ -92,13 +92,13 @@ pub(super) struct Member {
 
 impl Current {
     /// Returns the units that this member owns, which must not be assigned to any other member.
-    pub fn owned(&self) -> impl Iterator<Item = &Unit> {
+    pub(crate) fn owned(&self) -> impl Iterator<Item = &Unit> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 }
 
 impl Profile {
-    pub fn subscribe(&mut self, names: &[Name]) {
+    pub(crate) fn subscribe(&mut self, names: &[Name]) {
         self.topic_names = names.to_vec();
         self.topic_names.sort();
         self.topic_names.dedup();
@@ -106,15 +106,15 @@ impl Profile {
 }
 
 impl Source {
-    pub fn topic(&self) -> Option<&Uuid> {
+    pub(crate) fn topic(&self) -> Option<&Uuid> {
         if let Self::Topic(id) = self { Some(id) } else { None }
     }
 
-    pub fn active(&self) -> Option<&Name> {
+    pub(crate) fn active(&self) -> Option<&Name> {
         if let Self::Active(id) = self { Some(id) } else { None }
     }
 
-    pub fn standby(&self) -> Option<&Name> {
+    pub(crate) fn standby(&self) -> Option<&Name> {
         if let Self::Standby(id) = self { Some(id) } else { None }
     }
 }

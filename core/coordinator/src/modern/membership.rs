@@ -161,7 +161,7 @@ impl GroupCoordinator {
 impl ModernGroup {
     /// Adds a new member, or validates the epoch of an existing one. Epoch 0 is always accepted, so that a
     /// fenced member can rejoin.
-    pub fn admit(&mut self, id: &Name, epoch: i32, owned: Option<&Units>) -> Result<(), Fault> {
+    pub(crate) fn admit(&mut self, id: &Name, epoch: i32, owned: Option<&Units>) -> Result<(), Fault> {
         let Some(member) = self.members.get(id) else {
             if epoch != 0 {
                 return Err(self.no_member(id));
@@ -200,12 +200,12 @@ impl ModernGroup {
         Err(Fault::new(ErrorCode::FencedMemberEpoch, why))
     }
 
-    pub fn no_member(&self, id: &str) -> Fault {
+    pub(crate) fn no_member(&self, id: &str) -> Fault {
         Fault::new(ErrorCode::UnknownMemberId, format!("Member {id} is not a member of group {}.", self.id))
     }
 
     /// Returns a member's profile, updated with the client details that every request carries.
-    pub fn profile_by(
+    pub(crate) fn profile_by(
         &self,
         id: &Name,
         sender: &Sender<'_>,
@@ -224,7 +224,7 @@ impl ModernGroup {
     }
 
     /// Like [`Self::set_profile`], but also increments the group epoch if the subscription changed.
-    pub fn resubscribe(&mut self, id: &Name, profile: Profile) {
+    pub(crate) fn resubscribe(&mut self, id: &Name, profile: Profile) {
         let before = &self.members[id].profile;
         if before.topic_names != profile.topic_names || before.topic_regex != profile.topic_regex {
             self.raise_epoch();

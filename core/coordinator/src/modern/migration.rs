@@ -166,7 +166,7 @@ impl GroupCoordinator {
 impl ModernGroup {
     /// Whether the group can be downgraded. A classic group has a single generation and cannot represent
     /// pending revocations.
-    pub fn can_be_classic(&self) -> bool {
+    pub(crate) fn can_be_classic(&self) -> bool {
         let mut all = self.members.values().map(|member| &member.current);
         let epoch = all.clone().next().map(|first| first.epoch);
         self.is_all_classic()
@@ -194,7 +194,7 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
-    pub fn decode(metadata: &[u8], topics: &dyn Topics) -> Result<Self, WireError> {
+    pub(crate) fn decode(metadata: &[u8], topics: &dyn Topics) -> Result<Self, WireError> {
         let mut reader = record_reader(metadata);
         let version = reader.i16()?;
         let count = reader.array_length(2)?;

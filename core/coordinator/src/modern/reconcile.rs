@@ -22,7 +22,7 @@ use crate::{Name, Topics};
 impl ModernGroup {
     /// Returns a member's next assignment, or `None` if nothing changes. `owned` is the set of units that the
     /// member reports; if absent, the member is assumed to own everything it was assigned.
-    pub fn next_step(&self, id: &Name, owned: Option<&Units>, topics: &dyn Topics) -> Option<Current> {
+    pub(crate) fn next_step(&self, id: &Name, owned: Option<&Units>, topics: &dyn Topics) -> Option<Current> {
         let member = self.members.get(id)?;
         let now = &member.current;
         let may_own = |units: &Held| {
@@ -72,7 +72,7 @@ impl ModernGroup {
     /// Whether another member prevents this member from being assigned a unit. In a streams group, members in
     /// the same process share one state directory per task, so only one of them may hold the task, whether as
     /// active or as standby.
-    pub fn is_taken(&self, id: &Name, unit: &Unit) -> bool {
+    pub(crate) fn is_taken(&self, id: &Name, unit: &Unit) -> bool {
         if is_planted(Bug::AssignedWhileOwned) {
             return false;
         }

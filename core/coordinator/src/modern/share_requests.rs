@@ -45,7 +45,7 @@ pub(super) struct SharedTopic {
 }
 
 impl SharedTopic {
-    pub fn is_changing(&self) -> bool {
+    pub(crate) fn is_changing(&self) -> bool {
         self.is_being_deleted || self.ready_count < self.wanted_count
     }
 }
@@ -95,7 +95,7 @@ pub(super) struct ShareCoordinatorRequests {
 }
 
 impl ShareCoordinatorRequests {
-    pub fn next_call(&mut self) -> u64 {
+    pub(crate) fn next_call(&mut self) -> u64 {
         self.last_call += 1;
         self.last_call
     }

@@ -41,26 +41,26 @@ pub(super) struct Application {
 }
 
 impl Application {
-    pub fn subtopologies(&self) -> &[Subtopology] {
+    pub(crate) fn subtopologies(&self) -> &[Subtopology] {
         self.topology.as_ref().map_or(&[], |topology| &topology.subtopologies)
     }
 
-    pub fn topology_epoch(&self) -> i32 {
+    pub(crate) fn topology_epoch(&self) -> i32 {
         self.topology.as_ref().map_or(0, |topology| topology.epoch)
     }
 
-    pub fn place_of(&self, subtopology: &Name) -> Option<usize> {
+    pub(crate) fn place_of(&self, subtopology: &Name) -> Option<usize> {
         self.subtopologies().binary_search_by_key(&subtopology, |part| &part.id).ok()
     }
 
     /// Rebuilds derived state after loading. The endpoint epoch is not persisted. Its new value is taken from
     /// the clock, so that it differs from any value that members still hold.
-    pub fn resume(&mut self, topics: &dyn Topics, wall_ms: i64) {
+    pub(crate) fn resume(&mut self, topics: &dyn Topics, wall_ms: i64) {
         self.layout = Layout::new(self.subtopologies(), topics);
         self.endpoint_epoch = (wall_ms % (1 << 30)) as i32;
     }
 
-    pub fn member_has_gone(&mut self, member: &Member, was_last: bool) {
+    pub(crate) fn member_has_gone(&mut self, member: &Member, was_last: bool) {
         self.tasks_have_changed(member);
         self.stopped_by.take_if(|_| was_last);
     }
@@ -88,7 +88,7 @@ impl Application {
 impl ModernGroup {
     /// Rechecks the topology against the topics. Increments the group epoch if the topology's validity or the
     /// standby count changed.
-    pub fn recheck_topology(&mut self, topics: &dyn Topics) {
+    pub(crate) fn recheck_topology(&mut self, topics: &dyn Topics) {
         let application = &mut self.application;
         application.layout = Layout::new(application.subtopologies(), topics);
         let now = (application.layout.obstacle.is_none(), self.settings.standby_count);

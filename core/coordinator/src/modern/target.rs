@@ -26,7 +26,7 @@ impl ModernGroup {
 
     /// Increments the group epoch if the group's topics have changed. Racks are ignored because no assignor
     /// uses them.
-    pub fn recheck_topics(&mut self, topics: &dyn Topics) {
+    pub(crate) fn recheck_topics(&mut self, topics: &dyn Topics) {
         // FNV-1a, which is stable across nodes and versions.
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         let known = self.known_topics(topics).into_iter();
@@ -41,7 +41,7 @@ impl ModernGroup {
 
     /// Computes the target assignment for the current epoch, unless the previous assignment was computed too
     /// recently. Because of this delay, one computation covers members that join at about the same time.
-    pub fn assign_if_due(&mut self, topics: &dyn Topics, clock: Clock) {
+    pub(crate) fn assign_if_due(&mut self, topics: &dyn Topics, clock: Clock) {
         if self.target_epoch >= self.epoch || clock.now_ms < self.next_target_ms {
             return;
         }
@@ -59,7 +59,7 @@ impl ModernGroup {
 
     /// Returns the assignor that most members request. If no member requests one, returns the first assignor
     /// in the broker config.
-    pub fn assignor(&self) -> Assignor {
+    pub(crate) fn assignor(&self) -> Assignor {
         if self.kind == Kind::Share {
             return Assignor::Simple;
         }

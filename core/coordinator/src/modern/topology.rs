@@ -66,14 +66,14 @@ pub(super) fn check(topology: &Topology) -> Result<(), Fault> {
 }
 
 impl Layout {
-    pub fn new(parts: &[Subtopology], topics: &dyn Topics) -> Self {
+    pub(crate) fn new(parts: &[Subtopology], topics: &dyn Topics) -> Self {
         let mut layout = Self::default();
         layout.obstacle = layout.fill(parts, topics).err();
         layout
     }
 
     /// Returns an internal topic with its partition count filled in, if known.
-    pub fn counted(&self, topic: &InternalTopic) -> InternalTopic {
+    pub(crate) fn counted(&self, topic: &InternalTopic) -> InternalTopic {
         let count = self.partition_counts.get(&topic.name).and_then(|count| i32::try_from(*count).ok());
         InternalTopic { partitions: count.unwrap_or(topic.partitions), ..topic.clone() }
     }

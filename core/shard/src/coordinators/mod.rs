@@ -34,7 +34,7 @@ use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 pub(crate) use self::all::AllCoordinators;
-pub use self::topics::MetadataWait;
+pub(crate) use self::topics::MetadataWait;
 
 use chronik_core_coordinator::records::{Record, RecordError};
 use chronik_core_coordinator::transaction::{ProducerEpoch, WriteMarkerRequest};

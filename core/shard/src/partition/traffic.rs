@@ -5,7 +5,7 @@ const WINDOW_MS: u64 = 4_096;
 
 /// The bytes of one direction of a partition's client traffic.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     window: u64,
     current: u64,
     previous: u64,
@@ -13,14 +13,14 @@ pub struct Traffic {
 
 impl Traffic {
     /// Counts `bytes` at the monotonic time `now_ms`.
-    pub fn add(&mut self, bytes: usize, now_ms: u64) {
+    pub(crate) fn add(&mut self, bytes: usize, now_ms: u64) {
         *self = self.at(now_ms);
         self.current += bytes as u64;
     }
 
     /// Returns the average bytes per second over the last four to eight seconds.
     #[must_use]
-    pub fn per_second(self, now_ms: u64) -> u64 {
+    pub(crate) fn per_second(self, now_ms: u64) -> u64 {
         let Self { current, previous, .. } = self.at(now_ms);
         (current + previous) * 1_000 / (WINDOW_MS + now_ms % WINDOW_MS)
     }

@@ -113,7 +113,7 @@ struct ThrottledMember {
 
 /// The throttling state of a shard.
 #[derive(Debug, Default)]
-pub struct Throttle {
+pub(crate) struct Throttle {
     budgets: Arc<Budgets>,
     /// The throttled members of the Raft groups that this shard leads.
     members: BTreeMap<(RaftGroupId, PeerId), ThrottledMember>,
@@ -127,7 +127,7 @@ pub struct Throttle {
 impl Throttle {
     /// Creates the state with nothing throttled.
     #[must_use]
-    pub fn new(budgets: Arc<Budgets>) -> Self {
+    pub(crate) fn new(budgets: Arc<Budgets>) -> Self {
         Self { budgets, ..Self::default() }
     }
 }

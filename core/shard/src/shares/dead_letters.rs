@@ -85,7 +85,7 @@ pub(super) struct Writers {
 
 impl Outbox {
     /// Called when a file job of the window has ended.
-    pub fn read_has_ended(&mut self, is_ok: bool, now_ms: u64) {
+    pub(crate) fn read_has_ended(&mut self, is_ok: bool, now_ms: u64) {
         if std::mem::take(&mut self.is_reading) {
             (self.failed_reads, self.again_ms) =
                 if is_ok { (0, 0) } else { (self.failed_reads + 1, now_ms + AGAIN_MS) };
@@ -95,7 +95,7 @@ impl Outbox {
 
 impl SharedPartition {
     /// Takes the next step for the records that wait for the dead-letter topic.
-    pub fn post_letters(
+    pub(crate) fn post_letters(
         &mut self,
         context: &mut ShardContext,
         writers: &mut Writers,
@@ -194,7 +194,7 @@ impl SharedPartition {
     }
 
     /// Sends a finished batch to the leader of the dead-letter partition.
-    pub fn letters_built(&mut self, context: &mut ShardContext, letters: Letters) {
+    pub(crate) fn letters_built(&mut self, context: &mut ShardContext, letters: Letters) {
         (self.outbox.stage, self.outbox.again_ms) = (Stage::Idle, 0);
         let snapshot = context.snapshot.clone();
         // The group's configs may have changed while the batch was built.
@@ -219,7 +219,7 @@ impl SharedPartition {
     }
 
     /// Handles the response of the dead-letter partition's leader.
-    pub fn letters_answered(
+    pub(crate) fn letters_answered(
         &mut self,
         context: &ShardContext,
         answer: &ShareMessage,

@@ -53,7 +53,7 @@ impl SharedPartition {
     /// Determines the start offset of a share group that has never read this partition. The offset is
     /// persisted before any response is sent, so that the next leader does not resolve "latest" to a
     /// different offset.
-    pub fn find_start(&mut self, context: &mut ShardContext) {
+    pub(crate) fn find_start(&mut self, context: &mut ShardContext) {
         let settings = self.settings(context);
         if let StartAt::Age(age_ms) = settings.start_at {
             let since_ms = context.now.wall_ms.saturating_sub(age_ms).max(0);
@@ -91,7 +91,7 @@ impl SharedPartition {
 
     /// Returns the first offset that could be delivered now, and the end of the offsets visible to the share
     /// group.
-    pub fn next_offset(&self, context: &ShardContext) -> Option<(KafkaOffset, KafkaOffset)> {
+    pub(crate) fn next_offset(&self, context: &ShardContext) -> Option<(KafkaOffset, KafkaOffset)> {
         let (window, partition) = (self.window.as_ref()?, context.partitions.get(&self.partition)?);
         let below = if window.settings.reads_committed {
             partition.last_stable_offset()
@@ -102,7 +102,7 @@ impl SharedPartition {
     }
 
     /// Returns the bytes available from the next deliverable offset, counted up to `enough`.
-    pub fn bytes_ready(&self, context: &ShardContext, enough: usize) -> usize {
+    pub(crate) fn bytes_ready(&self, context: &ShardContext, enough: usize) -> usize {
         let Some(((next, below), tail)) = self.next_offset(context).zip(context.driver.tail(self.partition))
         else {
             return 0;
@@ -115,7 +115,7 @@ impl SharedPartition {
 
     /// Acquires records whose batches are in memory. If `may_read` is set, starts a file read for the next
     /// batches that are not in memory.
-    pub fn take(
+    pub(crate) fn take(
         &mut self,
         context: &mut ShardContext,
         taking: &mut Acquisition<'_>,
@@ -167,7 +167,7 @@ impl SharedPartition {
 
     /// Returns the batches in memory from offset `from`, and the offset up to which they cover the log.
     /// For batches from the object store, also returns their aborted transactions.
-    pub fn at_hand(
+    pub(crate) fn at_hand(
         &mut self,
         context: &mut ShardContext,
         from: KafkaOffset,
@@ -198,7 +198,7 @@ impl SharedPartition {
     }
 
     /// Applies the result of a file job. The caller must pass any error on to the waiting fetches.
-    pub fn job_done(&mut self, context: &ShardContext, done: FileDone) -> Result<(), ErrorCode> {
+    pub(crate) fn job_done(&mut self, context: &ShardContext, done: FileDone) -> Result<(), ErrorCode> {
         match (self.reading.take(), done) {
             (Some(Reading::Piece(from)), FileDone::Read(Ok(read))) if read.next_offset.0 > from => {
                 self.piece = Some(Piece { from, below: read.next_offset.0, data: read.data });

@@ -62,7 +62,7 @@ struct Question {
 }
 
 impl SharedPartition {
-    pub fn open(
+    pub(crate) fn open(
         context: &ShardContext,
         number: u64,
         partition: RaftGroupId,
@@ -90,11 +90,11 @@ impl SharedPartition {
         })
     }
 
-    pub fn is_led(&self, context: &ShardContext) -> bool {
+    pub(crate) fn is_led(&self, context: &ShardContext) -> bool {
         context.serves() && context.led(self.partition).is_ok_and(|(_, term)| term == self.term)
     }
 
-    pub fn is_idle(&self, context: &ShardContext) -> bool {
+    pub(crate) fn is_idle(&self, context: &ShardContext) -> bool {
         let is_at_rest = |window: &Window| {
             window.version() == self.durable
                 && window.locks().next().is_none()
@@ -105,7 +105,7 @@ impl SharedPartition {
             && self.window.as_ref().is_none_or(is_at_rest)
     }
 
-    pub fn settings(&self, context: &ShardContext) -> ShareSettings {
+    pub(crate) fn settings(&self, context: &ShardContext) -> ShareSettings {
         let settings = context.snapshot.groups.settings(&self.key.group).share;
         let is_allowed = context.snapshot.features.group_versions[Kind::Share as usize] >= DEAD_LETTERS_LEVEL;
         ShareSettings { has_dead_letters: settings.has_dead_letters && is_allowed, ..settings }
@@ -116,7 +116,7 @@ impl SharedPartition {
     ///
     /// ORDER: call before each use of the window, so that no record is acknowledged under an expired lock,
     /// even if the process was suspended.
-    pub fn catch_up(&mut self, context: &mut ShardContext) {
+    pub(crate) fn catch_up(&mut self, context: &mut ShardContext) {
         if self.window.is_none()
             && self.stored.is_some()
             && self.reading.is_none()
@@ -135,7 +135,7 @@ impl SharedPartition {
     }
 
     /// Sends the next read or write to the coordinator if one is due, and sets the timer.
-    pub fn store(&mut self, context: &mut ShardContext) {
+    pub(crate) fn store(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         if self.asked.is_none() {
             self.asked = self.next_question(context);
@@ -177,13 +177,13 @@ impl SharedPartition {
     }
 
     /// Returns a new request number. It includes the term, because a shard's numbers restart with its node.
-    pub fn request_number(&self, context: &mut ShardContext) -> i64 {
+    pub(crate) fn request_number(&self, context: &mut ShardContext) -> i64 {
         ((self.term.0 << 44) ^ context.number()).cast_signed()
     }
 
     /// Handles the coordinator's response. On an error, the caller must close the window and return the error
     /// to clients.
-    pub fn answered(&mut self, context: &ShardContext, answer: ShareMessage) -> Result<(), ErrorCode> {
+    pub(crate) fn answered(&mut self, context: &ShardContext, answer: ShareMessage) -> Result<(), ErrorCode> {
         let Some(asked) = self.asked.as_mut().filter(|asked| asked.message.number == answer.number) else {
             return Ok(());
         };

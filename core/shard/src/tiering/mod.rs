@@ -49,7 +49,7 @@ use self::identity::Identity;
 pub(crate) use self::identity::Step;
 use self::retention::Retention;
 use self::sweep::Sweeper;
-pub use self::upload::{BlockJob, ReadBlock};
+pub(crate) use self::upload::{BlockJob, ReadBlock};
 use self::upload::{Cut, Uploads};
 use crate::context::ShardContext;
 use crate::partition::Partition;

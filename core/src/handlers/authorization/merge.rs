@@ -7,7 +7,7 @@ use super::{groups, offsets, topics, transactions};
 use crate::security::access::Access;
 
 /// Completes a handler's response. `refused` is the response to the denied part of the request.
-pub fn finish(access: &Access, mut answer: Response, refused: Option<Response>) -> Response {
+pub(crate) fn finish(access: &Access, mut answer: Response, refused: Option<Response>) -> Response {
     if access.is_limited() {
         hide(access, &mut answer);
     }

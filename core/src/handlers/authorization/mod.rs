@@ -23,9 +23,9 @@ mod cluster;
 mod configs;
 mod groups;
 mod merge;
-pub mod modern;
+pub(crate) mod modern;
 mod offsets;
-pub mod topic_rights;
+pub(crate) mod topic_rights;
 mod topics;
 mod transactions;
 
@@ -37,12 +37,12 @@ use uuid::Uuid;
 use crate::metadata::snapshot::Snapshot;
 use crate::security::access::Access;
 
-pub use merge::finish;
+pub(crate) use merge::finish;
 
 /// The result of authorizing a request.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // The caller destructures it; it is never stored.
-pub enum AuthorizationResult {
+pub(crate) enum AuthorizationResult {
     /// The whole request is allowed.
     Allowed(Request),
     /// The allowed part of the request, and the errors for the denied part, to be merged into the handler's
@@ -62,7 +62,12 @@ struct Judge<'a> {
 }
 
 /// Authorizes a request. If ACLs are disabled, everything is allowed at the cost of a single check.
-pub fn judge(access: &Access, snapshot: &Snapshot, version: i16, request: Request) -> AuthorizationResult {
+pub(crate) fn judge(
+    access: &Access,
+    snapshot: &Snapshot,
+    version: i16,
+    request: Request,
+) -> AuthorizationResult {
     if !access.is_limited() {
         return AuthorizationResult::Allowed(request);
     }

@@ -28,7 +28,7 @@ const TOPICS_MAX: usize = 1_000;
 
 /// A resource as identified in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject<'a> {
+pub(crate) enum Subject<'a> {
     /// A topic by id. An id that does not exist needs no authorization; the response is UNKNOWN_TOPIC_ID.
     TopicId(Uuid),
     /// A topic by name, whether it exists or not.
@@ -40,7 +40,7 @@ pub enum Subject<'a> {
 impl<'a> Subject<'a> {
     /// Returns the resource type and name used in ACLs, or `None` for an unknown topic id.
     #[must_use]
-    pub fn resource(self, snapshot: &'a Snapshot) -> Option<(ResourceType, &'a str)> {
+    pub(crate) fn resource(self, snapshot: &'a Snapshot) -> Option<(ResourceType, &'a str)> {
         match self {
             Self::TopicId(id) => Some((ResourceType::Topic, snapshot.names.get(&id)?)),
             Self::TopicName(name) => Some((ResourceType::Topic, name)),
@@ -111,7 +111,7 @@ impl TopicPermissionCache {
 }
 
 /// Authorizes the resources of one request.
-pub struct TopicAuthorizer<'a> {
+pub(crate) struct TopicAuthorizer<'a> {
     /// Handler context of the connection's shard.
     pub context: &'a HandlerContext,
     /// The connection that sent the request.
@@ -126,7 +126,7 @@ pub struct TopicAuthorizer<'a> {
 
 impl TopicAuthorizer<'_> {
     /// Returns whether the client may perform the operation on `subject`.
-    pub fn may<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
+    pub(crate) fn may<'a>(&mut self, subject: impl Into<Subject<'a>>) -> bool {
         let Some(config) = &self.context.security.authorization else { return true };
         let subject = subject.into();
         self.connection.rights.renew(self.snapshot.security.changes);
@@ -145,7 +145,7 @@ impl TopicAuthorizer<'_> {
 }
 
 /// A client whose request is waiting. Its permissions may be revoked before the response is sent.
-pub struct Waiting {
+pub(crate) struct Waiting {
     identity: Arc<Identity>,
     from: IpAddr,
     /// The version of the ACLs that authorized the request.
@@ -155,7 +155,11 @@ pub struct Waiting {
 impl Waiting {
     /// Captures a client whose request starts to wait. Returns `None` if ACLs are disabled.
     #[must_use]
-    pub fn new(context: &HandlerContext, connection: &Connection, snapshot: &Snapshot) -> Option<Self> {
+    pub(crate) fn new(
+        context: &HandlerContext,
+        connection: &Connection,
+        snapshot: &Snapshot,
+    ) -> Option<Self> {
         context.security.authorization.as_ref()?;
         let identity = connection.client.identity().cloned().unwrap_or_else(Identity::anonymous);
         Some(Self { identity, from: connection.peer.ip(), changes: snapshot.security.changes })
@@ -163,13 +167,13 @@ impl Waiting {
 
     /// Returns whether a new request from this client would be rejected because the node's ACLs may be stale.
     #[must_use]
-    pub fn is_turned_away(&self, context: &HandlerContext) -> bool {
+    pub(crate) fn is_turned_away(&self, context: &HandlerContext) -> bool {
         context.security.turns_away(&self.identity, self.from, clock::boottime_ms)
     }
 
     /// Returns the client's current permissions, or `None` if the ACLs have not changed.
     #[must_use]
-    pub fn changed_access(&self, context: &HandlerContext, api: &'static str) -> Option<Access> {
+    pub(crate) fn changed_access(&self, context: &HandlerContext, api: &'static str) -> Option<Access> {
         let snapshot = context.router.snapshot();
         let state = &snapshot.security;
         let has_changed = state.changes != self.changes;

@@ -35,7 +35,7 @@ const ITEMS_PER_LINE_MAX: usize = 50;
 const MIRROR_CHANGE_BYTES_MAX: usize = 4_096;
 
 /// A change that a client has requested.
-pub struct Asked {
+pub(crate) struct Asked {
     who: Principal,
     from: IpAddr,
     request: Request,
@@ -45,7 +45,7 @@ impl Asked {
     /// Captures what is needed to log the changes of a request. Returns `None` if the request makes no
     /// audited change.
     #[must_use]
-    pub fn new(connection: &Connection, request: &Request) -> Option<Self> {
+    pub(crate) fn new(connection: &Connection, request: &Request) -> Option<Self> {
         if !is_change(request) {
             return None;
         }
@@ -55,7 +55,7 @@ impl Asked {
     }
 
     /// Writes the changes that took effect to the audit log.
-    pub fn tell(&self, audit: &Audit, answer: &Response) {
+    pub(crate) fn tell(&self, audit: &Audit, answer: &Response) {
         let (what, things) = done(&self.request, answer);
         for things in things.chunks(ITEMS_PER_LINE_MAX) {
             audit.changed(&self.who, self.from, &format_args!("{what}: {}", things.join(", ")));

@@ -18,7 +18,7 @@ use crate::metadata::snapshot::Snapshot;
 
 /// Handles a ListConfigResources request received on `listener`.
 #[must_use]
-pub fn list_config_resources(
+pub(crate) fn list_config_resources(
     snapshot: &Snapshot,
     request: &ListConfigResourcesRequest,
     version: i16,

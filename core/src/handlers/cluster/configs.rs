@@ -25,7 +25,7 @@ use crate::metadata::names::check_topic_name;
 use crate::metadata::snapshot::Snapshot;
 
 /// Kafka's resource type for broker loggers, whose configs cannot be changed in chronik.
-pub const RESOURCE_BROKER_LOGGER: i8 = 8;
+pub(crate) const RESOURCE_BROKER_LOGGER: i8 = 8;
 
 /// Kafka's config source for logger levels.
 const SOURCE_BROKER_LOGGER: i8 = 6;

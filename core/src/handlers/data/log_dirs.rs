@@ -108,7 +108,7 @@ pub async fn describe(
 
 /// Returns the absolute path of the node's log directory, which is the name that Kafka clients expect.
 #[must_use]
-pub fn directory(context: &HandlerContext) -> String {
+pub(crate) fn directory(context: &HandlerContext) -> String {
     let path = std::path::absolute(&context.data_dir);
     path.as_ref().unwrap_or(&context.data_dir).display().to_string()
 }
@@ -116,7 +116,7 @@ pub fn directory(context: &HandlerContext) -> String {
 /// Handles an AlterReplicaLogDirs request on the node whose log directory is `directory`. If a partition is
 /// listed twice, the last entry wins, as in Kafka.
 #[must_use]
-pub fn alter_replica_log_dirs(
+pub(crate) fn alter_replica_log_dirs(
     snapshot: &Snapshot,
     directory: &str,
     request: &AlterReplicaLogDirsRequest,

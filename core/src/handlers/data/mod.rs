@@ -1,10 +1,10 @@
 //! Handlers that write and read partitions: Produce, Fetch, offsets, producer state and log directories.
 
 mod activity_report;
-pub mod fetch;
-pub mod fetch_session;
-pub mod log_dirs;
-pub mod offsets;
-pub mod produce;
-pub mod producers;
+pub(crate) mod fetch;
+pub(crate) mod fetch_session;
+pub(crate) mod log_dirs;
+pub(crate) mod offsets;
+pub(crate) mod produce;
+pub(crate) mod producers;
 mod store_report;

@@ -15,7 +15,7 @@ use crate::handlers::context::{HandlerContext, resolve_name};
 use crate::shard::message::{Reply, Request as Question};
 
 /// Handles a DescribeProducers request.
-pub async fn describe(context: Rc<HandlerContext>, request: DescribeProducersRequest) -> Response {
+pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeProducersRequest) -> Response {
     let snapshot = context.router.snapshot();
     let mut response = DescribeProducersResponse::default();
     let mut items = Vec::new();

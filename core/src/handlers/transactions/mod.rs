@@ -4,8 +4,8 @@
 //! Runs on the connection's shard. The hash of a transactional id selects its partition of
 //! `__transaction_state`, and its coordinator runs on the shard that owns that partition.
 
-pub mod producer_id;
-pub mod transaction_admin;
+pub(crate) mod producer_id;
+pub(crate) mod transaction_admin;
 
 use std::rc::Rc;
 
@@ -86,7 +86,7 @@ pub(super) fn downgrade_fenced_error(knows_fenced: bool, error: ErrorCode) -> Er
 
 /// Handles an AddPartitionsToTxn request: one transaction from a client up to version 3, and several from
 /// version 4.
-pub async fn add_partitions(
+pub(crate) async fn add_partitions(
     context: Rc<HandlerContext>,
     version: i16,
     request: AddPartitionsToTxnRequest,
@@ -190,7 +190,7 @@ pub(super) fn results(
 
 /// Handles an AddOffsetsToTxn request by adding the group's `__consumer_offsets` partition to the
 /// transaction.
-pub async fn add_offsets(
+pub(crate) async fn add_offsets(
     context: Rc<HandlerContext>,
     version: i16,
     request: AddOffsetsToTxnRequest,
@@ -220,7 +220,7 @@ pub async fn add_offsets(
 }
 
 /// Handles an EndTxn request, which commits or aborts the transaction.
-pub async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
+pub(crate) async fn end(context: Rc<HandlerContext>, version: i16, request: EndTxnRequest) -> Response {
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let bumps = version >= BUMPS_FROM;
     let question = |spare| TransactionOperation::End {

@@ -34,7 +34,7 @@ fn text(text: &str) -> StrBytes {
 }
 
 /// Handles a DescribeTransactions request.
-pub async fn describe(context: Rc<HandlerContext>, request: DescribeTransactionsRequest) -> Response {
+pub(crate) async fn describe(context: Rc<HandlerContext>, request: DescribeTransactionsRequest) -> Response {
     let mut response = DescribeTransactionsResponse::default();
     for id in request.transactional_ids {
         let state = match ask(&context, &id, TransactionOperation::Describe).await {
@@ -70,7 +70,7 @@ fn described(view: &TransactionView) -> TransactionState {
 }
 
 /// Handles a ListTransactions request, covering the coordinators on this node.
-pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest) -> Response {
+pub(crate) async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest) -> Response {
     let mut response = ListTransactionsResponse::default();
     let is_known =
         |name: &&StrBytes| State::from_name(name).is_some() || TRANSIENT_STATES.contains(&&***name);
@@ -124,7 +124,7 @@ pub async fn list(context: Rc<HandlerContext>, request: ListTransactionsRequest)
 }
 
 /// Handles a WriteTxnMarkers request for partitions that this node leads.
-pub async fn write_markers(context: Rc<HandlerContext>, request: WriteTxnMarkersRequest) -> Response {
+pub(crate) async fn write_markers(context: Rc<HandlerContext>, request: WriteTxnMarkersRequest) -> Response {
     let snapshot = context.router.snapshot();
     let mut response = WriteTxnMarkersResponse::default();
     let mut items = Vec::new();

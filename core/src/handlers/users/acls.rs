@@ -26,7 +26,7 @@ use crate::metadata::controller::acls::described;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 /// Handles the three ACL APIs. Returns `None` for any other request.
-pub async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
+pub(crate) async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
     let is_off = context.security.authorization.is_none();
     let off = ResponseError::SecurityDisabled;
     Some(match request {

@@ -23,7 +23,7 @@ use crate::handlers::context::HandlerContext;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
 
 /// Handles the two quota APIs. Returns `None` for any other request.
-pub async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
+pub(crate) async fn answer(context: &Rc<HandlerContext>, request: Request) -> Option<Response> {
     Some(match request {
         Request::DescribeClientQuotas(request) => {
             Response::DescribeClientQuotas(describe(&context.router.snapshot().security.quotas, &request))

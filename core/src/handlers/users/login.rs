@@ -29,7 +29,7 @@ use crate::security::verifiers::Known;
 const FAILURE_DELAY_MS: u64 = 100;
 
 /// Reason for closing a connection whose client would be authorized with ACLs that may be stale.
-pub const STALE_ACLS_REASON: &str = "this node may have missed changes to the client's permissions";
+pub(crate) const STALE_ACLS_REASON: &str = "this node may have missed changes to the client's permissions";
 
 /// First SaslAuthenticate version that returns the session lifetime.
 const LIFETIME_FROM: i16 = 1;
@@ -38,7 +38,7 @@ const LIFETIME_FROM: i16 = 1;
 ///
 /// # Errors
 /// Returns the frame unchanged if it is a regular request to be served.
-pub fn take(
+pub(crate) fn take(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
     request_frame: BytesMut,

@@ -6,10 +6,10 @@
 //! Invariant: the salted password in a request is as sensitive as the password, so it is never forwarded. The
 //! controller receives only the stored credential that is derived from it.
 
-pub mod acls;
-pub mod client_quotas;
-pub mod login;
-pub mod tokens;
+pub(crate) mod acls;
+pub(crate) mod client_quotas;
+pub(crate) mod login;
+pub(crate) mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -42,7 +42,7 @@ const WITHOUT_TLS: &str = "This request was sent unencrypted, so its passwords m
      and send them over a listener with TLS or from the node's own machine, or set users.set_without_tls";
 
 /// Handles the two SCRAM credential APIs, received on `listener`. Returns `None` for any other request.
-pub async fn answer(
+pub(crate) async fn answer(
     context: &Rc<HandlerContext>,
     listener: &str,
     from: IpAddr,

@@ -37,7 +37,7 @@ const RENEWERS_MAX: usize = 32;
 const REQUESTER_FROM: i16 = 3;
 
 /// The client that sent a delegation token request.
-pub struct Asker<'a> {
+pub(crate) struct Asker<'a> {
     /// Handler context of the connection's shard.
     pub context: &'a Rc<HandlerContext>,
     /// The client's permissions.
@@ -52,7 +52,7 @@ pub struct Asker<'a> {
 
 impl Asker<'_> {
     /// Handles the four delegation token APIs. Returns `None` for any other request.
-    pub async fn answer(&self, request: Request) -> Option<Response> {
+    pub(crate) async fn answer(&self, request: Request) -> Option<Response> {
         let in_answer = |end: Result<u64, ResponseError>| match end {
             Ok(end_ms) => (0, signed(end_ms)),
             Err(code) => (code.code(), -1),

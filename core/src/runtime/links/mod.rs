@@ -16,11 +16,11 @@
 //! - A malformed frame body is harmless.
 
 pub(crate) use members::address;
-pub use presence::NodeProbe;
+pub(crate) use presence::NodeProbe;
 
 mod members;
 mod presence;
-pub mod relay;
+pub(crate) mod relay;
 mod wire;
 
 use std::cell::{Cell, OnceCell, RefCell};

@@ -56,7 +56,7 @@ pub struct RelayResponse {
 }
 
 /// A response, or the reason why there is none.
-pub type RelayResult = Result<RelayResponse, String>;
+pub(crate) type RelayResult = Result<RelayResponse, String>;
 
 /// A request of the console to a shard of its own node.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub struct RelayCall {
 }
 
 /// Serves a request on the current shard, and passes the result to the callback.
-pub type Serve = Box<dyn Fn(Relayed, Box<dyn FnOnce(RelayResult)>)>;
+pub(crate) type Serve = Box<dyn Fn(Relayed, Box<dyn FnOnce(RelayResult)>)>;
 
 /// A node's requests that wait for a response from another node. Any shard may receive the response.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
 
 /// The location of a key set.
 #[derive(Debug)]
-pub enum Source {
+pub(crate) enum Source {
     File(PathBuf),
     Provider {
         url: Uri,
@@ -66,7 +66,7 @@ pub enum ReadError {
 
 impl Source {
     /// Parses a path or an `https` URL. Returns `None` for other URLs, and for URLs that contain a password.
-    pub fn new(text: &str, trusted: Option<PathBuf>) -> Option<Self> {
+    pub(crate) fn new(text: &str, trusted: Option<PathBuf>) -> Option<Self> {
         if text.is_empty() {
             return None;
         }
@@ -78,20 +78,20 @@ impl Source {
         is_safe.then(|| Self::Provider { url, trusted, proxy: Proxy::try_from_env() })
     }
 
-    pub fn is_file(&self) -> bool {
+    pub(crate) fn is_file(&self) -> bool {
         matches!(self, Self::File(_))
     }
 
     /// Returns the refresh interval. A URL is fetched rarely, because providers publish a key long before
     /// they use it. A file is polled more often, to pick up changes.
-    pub fn period_ms(&self) -> u64 {
+    pub(crate) fn period_ms(&self) -> u64 {
         match self {
             Self::File(_) => 60_000,
             Self::Provider { .. } => 3_600_000,
         }
     }
 
-    pub fn read(&self) -> Result<Vec<u8>, ReadError> {
+    pub(crate) fn read(&self) -> Result<Vec<u8>, ReadError> {
         match self {
             Self::File(path) => read_file(path),
             Self::Provider { url, trusted, proxy } => {

@@ -10,7 +10,7 @@ use super::Mechanism;
 const RANDOM_BYTES: usize = 17;
 
 /// Returns the length of the mechanism's hash, which is also the length of every key.
-pub fn key_bytes(mechanism: Mechanism) -> usize {
+pub(crate) fn key_bytes(mechanism: Mechanism) -> usize {
     match mechanism {
         Mechanism::ScramSha256 => digest::SHA256_OUTPUT_LEN,
         _ => digest::SHA512_OUTPUT_LEN,
@@ -18,7 +18,7 @@ pub fn key_bytes(mechanism: Mechanism) -> usize {
 }
 
 /// Returns the hash of `bytes`.
-pub fn digest(mechanism: Mechanism, bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn digest(mechanism: Mechanism, bytes: &[u8]) -> Vec<u8> {
     let algorithm = match mechanism {
         Mechanism::ScramSha256 => &digest::SHA256,
         _ => &digest::SHA512,
@@ -27,7 +27,7 @@ pub fn digest(mechanism: Mechanism, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the HMAC of `bytes` under `key`.
-pub fn hmac(mechanism: Mechanism, key: &[u8], bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn hmac(mechanism: Mechanism, key: &[u8], bytes: &[u8]) -> Vec<u8> {
     let algorithm = match mechanism {
         Mechanism::ScramSha256 => hmac::HMAC_SHA256,
         _ => hmac::HMAC_SHA512,
@@ -53,17 +53,17 @@ pub fn salted_password(mechanism: Mechanism, password: &[u8], salt: &[u8], itera
 }
 
 /// Compares in constant time.
-pub fn is_equal(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn is_equal(one: &[u8], other: &[u8]) -> bool {
     constant_time::verify_slices_are_equal(one, other).is_ok()
 }
 
 /// Returns the bytewise XOR, with the length of the shorter input.
-pub fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
+pub(crate) fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
     one.iter().zip(other).map(|(one, other)| one ^ other).collect()
 }
 
 /// Returns random bytes that are suitable for keys.
-pub fn random<const BYTES: usize>() -> [u8; BYTES] {
+pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     rand::fill(&mut bytes).expect("the system gives random bytes");
     bytes
@@ -76,7 +76,7 @@ pub fn random_text() -> String {
 
 /// Encodes 130 bits as digits and lower-case letters, the format that Kafka's tools use for salts and nonces.
 /// With the same format, the fake salt of a nonexistent user cannot be told from a real one.
-pub fn text(mut bits: [u8; RANDOM_BYTES]) -> String {
+pub(crate) fn text(mut bits: [u8; RANDOM_BYTES]) -> String {
     const BASE: u32 = 36;
     bits[0] &= 0b11;
     let mut digits = Vec::with_capacity(26);

@@ -15,7 +15,7 @@ use serde_json::Value;
 use Algorithm::{ES256, ES384, PS256, PS384, PS512, RS256, RS384, RS512};
 
 /// The keys that can be used.
-pub struct KeySet {
+pub(crate) struct KeySet {
     keys: Vec<Key>,
 }
 
@@ -26,7 +26,7 @@ struct Key {
 }
 
 /// The result of looking up a token's key.
-pub enum Found<'a> {
+pub(crate) enum Found<'a> {
     Key(&'a DecodingKey),
     /// The key exists, but not for this algorithm.
     OtherAlgorithm,
@@ -51,20 +51,20 @@ struct Listed {
 
 impl KeySet {
     /// Parses a key set.
-    pub fn parse(json: &[u8]) -> Result<Self, SetError> {
+    pub(crate) fn parse(json: &[u8]) -> Result<Self, SetError> {
         let listed: Listed = serde_json::from_slice(json).map_err(|_| SetError::NotJwks)?;
         let keys: Vec<Key> = listed.keys.into_iter().filter_map(Key::new).collect();
         if keys.is_empty() { Err(SetError::NoKeys) } else { Ok(Self { keys }) }
     }
 
     /// Returns the number of keys.
-    pub fn key_count(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         self.keys.len()
     }
 
     /// Finds the key with this id. A token without a key id matches only if there is exactly one key for its
     /// algorithm.
-    pub fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Found<'_> {
+    pub(crate) fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Found<'_> {
         let is_named = |key: &&Key| id.is_none() || key.id.as_deref() == id;
         let mut fitting = self.keys.iter().filter(is_named).filter(|key| key.algorithms.contains(&algorithm));
         match (fitting.next(), fitting.next()) {

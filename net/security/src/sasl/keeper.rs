@@ -23,7 +23,7 @@ const RETRY_MS: u64 = 60_000;
 
 /// State shared between the refresh thread and token validation.
 #[derive(Default)]
-pub struct Shared {
+pub(crate) struct Shared {
     /// Empty until the first set has been read.
     pub set: ArcSwapOption<KeySet>,
     /// Set when a token names a key that is not in the set.
@@ -110,7 +110,7 @@ impl<Read: FnMut() -> Result<Vec<u8>, ReadError>> Keeper<Read> {
 }
 
 /// Starts the refresh thread. It exits when it is woken after [`Shared::is_over`] has been set.
-pub fn start(source: Source, shared: &Arc<Shared>) -> Result<Thread, SettingsError> {
+pub(crate) fn start(source: Source, shared: &Arc<Shared>) -> Result<Thread, SettingsError> {
     let period_ms = source.period_ms();
     if source.is_file() {
         // An unusable file at startup is a configuration error.

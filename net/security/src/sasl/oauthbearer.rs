@@ -8,19 +8,19 @@ const SEPARATOR: char = '\u{1}';
 
 /// The server's response to an invalid token. The exchange fails only after the client has replied with
 /// [`ERROR_ACKNOWLEDGEMENT`].
-pub const INVALID_TOKEN: &[u8] = br#"{"status":"invalid_token"}"#;
+pub(crate) const INVALID_TOKEN: &[u8] = br#"{"status":"invalid_token"}"#;
 
 /// The client's reply to [`INVALID_TOKEN`].
-pub const ERROR_ACKNOWLEDGEMENT: &[u8] = &[1];
+pub(crate) const ERROR_ACKNOWLEDGEMENT: &[u8] = &[1];
 
 /// The contents of the client's first message.
-pub struct Presented<'a> {
+pub(crate) struct Presented<'a> {
     pub act_as: Option<String>,
     pub token: &'a str,
 }
 
 /// Reads the message.
-pub fn presented(message: &[u8]) -> Result<Presented<'_>, Fault> {
+pub(crate) fn presented(message: &[u8]) -> Result<Presented<'_>, Fault> {
     let scram::SplitMessage { act_as, rest, .. } = scram::headed(message)?;
     let pairs = rest.strip_prefix(SEPARATOR).ok_or("nothing follows its header")?;
     let pairs = pairs.strip_suffix("\u{1}\u{1}").ok_or("it is not terminated")?;
@@ -35,7 +35,7 @@ pub fn presented(message: &[u8]) -> Result<Presented<'_>, Fault> {
 }
 
 /// Writes the message.
-pub fn message(token: &str) -> Vec<u8> {
+pub(crate) fn message(token: &str) -> Vec<u8> {
     format!("n,,{SEPARATOR}auth=Bearer {token}{SEPARATOR}{SEPARATOR}").into_bytes()
 }
 

@@ -7,11 +7,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 /// Description of a malformed message, for the server log.
-pub type Fault = &'static str;
+pub(crate) type Fault = &'static str;
 
 /// The header that SCRAM and OAUTHBEARER begin with, and what follows it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct SplitMessage<'a> {
+pub(crate) struct SplitMessage<'a> {
     /// The header as sent, with both commas. SCRAM's final client message repeats it.
     pub header: &'a str,
     /// The authorization identity: the user that the client wants to act as.
@@ -20,7 +20,7 @@ pub struct SplitMessage<'a> {
 }
 
 /// Splits the header off a first message.
-pub fn headed(message: &[u8]) -> Result<SplitMessage<'_>, Fault> {
+pub(crate) fn headed(message: &[u8]) -> Result<SplitMessage<'_>, Fault> {
     let message = ascii(message)?;
     let after_flag = message.strip_prefix("n,").ok_or("it does not begin with \"n,\"")?;
     let (act_as, rest) = after_flag.split_once(',').ok_or("its header is not terminated")?;
@@ -34,7 +34,7 @@ pub fn headed(message: &[u8]) -> Result<SplitMessage<'_>, Fault> {
 
 /// The client's first message, without the header.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ClientFirst<'a> {
+pub(crate) struct ClientFirst<'a> {
     pub user: String,
     pub nonce: &'a str,
     /// Whether the user name is the id of a delegation token.
@@ -42,7 +42,7 @@ pub struct ClientFirst<'a> {
 }
 
 /// Reads `n=name,r=nonce[,extensions]`.
-pub fn client_first(rest: &str) -> Result<ClientFirst<'_>, Fault> {
+pub(crate) fn client_first(rest: &str) -> Result<ClientFirst<'_>, Fault> {
     let mut fields = rest.split(',');
     let user = name(field(fields.next(), "n=")?)?;
     let nonce = printable(field(fields.next(), "r=")?)?;
@@ -56,14 +56,14 @@ pub fn client_first(rest: &str) -> Result<ClientFirst<'_>, Fault> {
 
 /// The server's first message.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ServerFirst<'a> {
+pub(crate) struct ServerFirst<'a> {
     pub nonce: &'a str,
     pub salt: Vec<u8>,
     pub iterations: u32,
 }
 
 /// Reads `r=nonce,s=salt,i=iterations[,extensions]`.
-pub fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, Fault> {
+pub(crate) fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, Fault> {
     let mut fields = ascii(message)?.split(',');
     let nonce = printable(field(fields.next(), "r=")?)?;
     let salt = decode(field(fields.next(), "s=")?)?;
@@ -75,7 +75,7 @@ pub fn server_first(message: &[u8]) -> Result<ServerFirst<'_>, Fault> {
 
 /// The client's final message.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ClientFinal<'a> {
+pub(crate) struct ClientFinal<'a> {
     /// The message without the proof. The proof covers this text.
     pub without_proof: &'a str,
     /// The repeated header of the first message.
@@ -85,7 +85,7 @@ pub struct ClientFinal<'a> {
 }
 
 /// Reads `c=header,r=nonce[,extensions],p=proof`.
-pub fn client_final(message: &[u8]) -> Result<ClientFinal<'_>, Fault> {
+pub(crate) fn client_final(message: &[u8]) -> Result<ClientFinal<'_>, Fault> {
     let (without_proof, proof) = ascii(message)?.rsplit_once(',').ok_or("it has too few fields")?;
     let proof = decode(field(Some(proof), "p=")?)?;
     let mut fields = without_proof.split(',');
@@ -96,7 +96,7 @@ pub fn client_final(message: &[u8]) -> Result<ClientFinal<'_>, Fault> {
 }
 
 /// Reads the server's signature from `v=signature[,extensions]`.
-pub fn server_final(message: &[u8]) -> Result<Vec<u8>, Fault> {
+pub(crate) fn server_final(message: &[u8]) -> Result<Vec<u8>, Fault> {
     let mut fields = ascii(message)?.split(',');
     let signature = decode(field(fields.next(), "v=")?)?;
     fields.try_for_each(check_extension)?;
@@ -104,12 +104,12 @@ pub fn server_final(message: &[u8]) -> Result<Vec<u8>, Fault> {
 }
 
 /// Escapes a name for use in a message.
-pub fn escaped(name: &str) -> String {
+pub(crate) fn escaped(name: &str) -> String {
     name.replace('=', "=3D").replace(',', "=2C")
 }
 
 /// Encodes bytes for use in a message.
-pub fn encode(bytes: &[u8]) -> String {
+pub(crate) fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 

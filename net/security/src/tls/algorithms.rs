@@ -114,11 +114,11 @@ fn pss_schemes(key: &AlgorithmIdentifier<'_>) -> impl Iterator<Item = &'static P
 pub(super) struct HandshakeSignatures(pub WebPkiSupportedAlgorithms);
 
 impl HandshakeSignatures {
-    pub fn schemes(&self) -> Vec<SignatureScheme> {
+    pub(crate) fn schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_schemes().into_iter().chain(PSS_SCHEMES.iter().map(|pss| pss.scheme)).collect()
     }
 
-    pub fn tls13(
+    pub(crate) fn tls13(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -137,7 +137,7 @@ impl HandshakeSignatures {
 
     /// Verifies a TLS 1.2 handshake signature. In TLS 1.2 a scheme does not name the curve, so this tries
     /// each of the scheme's algorithms that matches the key.
-    pub fn tls12(
+    pub(crate) fn tls12(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
@@ -185,7 +185,7 @@ pub(super) struct PssKey {
 
 impl PssKey {
     /// Loads an RSA-PSS key. Returns `None` for any other key type.
-    pub fn load(key: &PrivateKeyDer<'_>) -> Option<Self> {
+    pub(crate) fn load(key: &PrivateKeyDer<'_>) -> Option<Self> {
         // PKCS #8 is a sequence of version, algorithm and the key proper.
         let (rest, _version) = Any::from_der(Any::from_der(key.secret_der()).ok()?.1.data).ok()?;
         let (rest, algorithm) = AlgorithmIdentifier::from_der(rest).ok()?;

@@ -44,7 +44,7 @@ impl std::fmt::Display for Name {
 
 impl Name {
     /// Parses a host: a DNS name, or an IP address with or without brackets.
-    pub fn of_host(host: &str) -> Self {
+    pub(crate) fn of_host(host: &str) -> Self {
         let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
         match bare.parse::<IpAddr>() {
             Ok(address) => Self::Ip(address.to_canonical()),
@@ -75,7 +75,7 @@ impl Name {
 
 impl CertificateFields {
     /// Parses a certificate. Returns `None` if it is malformed.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let sans = parsed.subject_alternative_name().ok()?;
         Some(Self {

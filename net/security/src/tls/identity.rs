@@ -27,7 +27,7 @@ pub(super) struct Identity {
 impl Identity {
     /// Loads a certificate and its key, and checks that they match and are valid at `now`. The paths are used
     /// only in errors.
-    pub fn load(
+    pub(crate) fn load(
         (certificate, certificate_bytes): (&Path, &[u8]),
         (key, key_bytes): (&Path, &[u8]),
         provider: &CryptoProvider,
@@ -57,7 +57,7 @@ impl Identity {
 
     /// Checks that clients can build a chain from the leaf to a CA. Returns a warning if the chain cannot be
     /// checked here, because it depends on the clients' trust stores.
-    pub fn check_chain(
+    pub(crate) fn check_chain(
         &self,
         path: &Path,
         trusted: Option<&Trust>,

@@ -28,7 +28,7 @@ pub(super) struct Contents {
 
 impl Contents {
     /// Reads all files.
-    pub fn read(files: &Files) -> Result<Self, TlsError> {
+    pub(crate) fn read(files: &Files) -> Result<Self, TlsError> {
         Ok(Self {
             certificate: read(&files.certificate)?,
             key: read(&files.key)?,
@@ -44,7 +44,7 @@ impl Contents {
     }
 
     /// Returns a hash of the contents, so that changes can be detected without keeping the key.
-    pub fn fingerprint(&self) -> [u8; 32] {
+    pub(crate) fn fingerprint(&self) -> [u8; 32] {
         let mut context = Context::new(&SHA256);
         let files = [Some(&self.certificate), Some(&self.key), self.trusted.as_ref(), self.revoked.as_ref()];
         for file in files.into_iter().chain(self.by_name.iter().map(Some)) {

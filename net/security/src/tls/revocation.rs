@@ -20,7 +20,7 @@ pub(super) struct Revocations(BTreeMap<String, BTreeSet<Vec<u8>>>);
 
 impl Revocations {
     /// Parses the lists of the file at `path`; adds a warning for each that is out of date.
-    pub fn new(
+    pub(crate) fn new(
         path: &Path,
         lists: &[CertificateRevocationListDer<'_>],
         now_s: i64,
@@ -55,12 +55,12 @@ impl Revocations {
     }
 
     /// Returns whether there is a revocation list from this issuer.
-    pub fn has_list_of(&self, issuer: &X509Name<'_>) -> bool {
+    pub(crate) fn has_list_of(&self, issuer: &X509Name<'_>) -> bool {
         self.0.contains_key(&name_key(issuer))
     }
 
     /// Returns whether the certificate is on any revocation list of its issuer.
-    pub fn is_revoked(&self, certificate: &X509Certificate<'_>) -> bool {
+    pub(crate) fn is_revoked(&self, certificate: &X509Certificate<'_>) -> bool {
         let serials = self.0.get(&name_key(certificate.issuer()));
         serials.is_some_and(|serials| serials.contains(&certificate.serial.to_bytes_be()))
     }

@@ -27,7 +27,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let place =
             Self { folder: tempfile::tempdir().unwrap(), authority: Authority::new("Test CA", 10).unwrap() };
         place.write("ca.pem", &place.authority.certificate_pem());
@@ -35,7 +35,7 @@ impl Place {
         place
     }
 
-    pub fn write(&self, name: &str, text: &str) -> PathBuf {
+    pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
         let path = self.folder.path().join(name);
         std::fs::write(&path, text).unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
@@ -43,16 +43,16 @@ impl Place {
     }
 
     /// Writes `issued` as the node's own certificate and key.
-    pub fn issue(&self, issued: &Issued) {
+    pub(crate) fn issue(&self, issued: &Issued) {
         self.write("node.pem", &issued.certificate_pem);
         self.write("node.key", &issued.key_pem);
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    pub fn files(&self) -> Files {
+    pub(crate) fn files(&self) -> Files {
         Files {
             certificate: self.path("node.pem"),
             key: self.path("node.key"),
@@ -62,12 +62,12 @@ impl Place {
         }
     }
 
-    pub fn settings(&self, client_auth: ClientAuth) -> TlsSettings {
+    pub(crate) fn settings(&self, client_auth: ClientAuth) -> TlsSettings {
         TlsSettings { files: self.files(), client_auth, ..TlsSettings::default() }
     }
 
     /// Creates a client that trusts this CA, with an optional certificate.
-    pub fn client(&self, issued: Option<&Issued>) -> Arc<ClientConfig> {
+    pub(crate) fn client(&self, issued: Option<&Issued>) -> Arc<ClientConfig> {
         let identity = issued.map(|issued| {
             (self.write("client.pem", &issued.certificate_pem), self.write("client.key", &issued.key_pem))
         });
@@ -75,7 +75,7 @@ impl Place {
     }
 
     /// Issues an unusual certificate that `mint` would not issue.
-    pub fn odd(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    pub(crate) fn odd(&self, change: impl FnOnce(&mut CertificateParams)) -> Issued {
         let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

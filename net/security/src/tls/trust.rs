@@ -62,7 +62,7 @@ struct Presented<'a> {
 
 impl Trust {
     /// Loads the trust store and revocation lists. Returns `None` if no trust store is configured.
-    pub fn load(files: &Files, contents: &Contents, now: UnixTime) -> Result<Option<Self>, TlsError> {
+    pub(crate) fn load(files: &Files, contents: &Contents, now: UnixTime) -> Result<Option<Self>, TlsError> {
         let (Some(path), Some(bytes)) = (&files.trusted, &contents.trusted) else {
             return match &files.revoked {
                 None => Ok(None),
@@ -110,7 +110,7 @@ impl Trust {
     }
 
     /// Creates a trust store from these certificates. `path` is their source, for error messages.
-    pub fn of(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
+    pub(crate) fn of(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
         let anchor = |(index, der): (usize, CertificateDer<'static>)| {
             let wrong = || format!("certificate {} in it cannot be parsed", index + 1);
             let parsed = Parsed::new(&der)
@@ -122,12 +122,12 @@ impl Trust {
     }
 
     /// The trusted certificates.
-    pub fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         self.anchors.iter().map(|(der, _)| der)
     }
 
     /// Whether a CA that could be on the path has name constraints. `others` are the peer's intermediates.
-    pub fn may_constrain_names(&self, others: &[CertificateDer<'_>]) -> bool {
+    pub(crate) fn may_constrain_names(&self, others: &[CertificateDer<'_>]) -> bool {
         let has = |der: &[u8]| fields(der).is_some_and(|ca| ca.name_constraints() != Ok(None));
         self.certificates().any(|der| has(der)) || others.iter().any(|der| has(der))
     }
@@ -135,7 +135,7 @@ impl Trust {
     /// Returns the encoded CA names that are sent to a client so that it can select its certificate. The
     /// issuers of the trusted certificates are included, because a Java client looks for its certificate's
     /// issuer in this list even if its certificate is itself trusted.
-    pub fn issuer_names(&self) -> Vec<Vec<u8>> {
+    pub(crate) fn issuer_names(&self) -> Vec<Vec<u8>> {
         let names = |certificate: X509Certificate<'_>| {
             [certificate.subject(), certificate.issuer()].map(|name| name.as_raw().to_vec())
         };
@@ -148,7 +148,7 @@ impl Trust {
 
     /// Verifies a peer's certificate. `others` are the intermediate certificates that the peer has sent. Host
     /// names are not checked here.
-    pub fn verify(
+    pub(crate) fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],

@@ -48,7 +48,7 @@ pub(super) struct Verifier {
 
 impl Verifier {
     /// Creates a verifier for the certificates of connecting peers in this role.
-    pub fn of_clients(
+    pub(crate) fn of_clients(
         trust: &Arc<Trust>,
         provider: &CryptoProvider,
         role: Role,
@@ -59,13 +59,17 @@ impl Verifier {
     }
 
     /// Creates a verifier for server certificates.
-    pub fn of_servers(trust: &Arc<Trust>, provider: &CryptoProvider, host_check: HostCheck) -> Arc<Self> {
+    pub(crate) fn of_servers(
+        trust: &Arc<Trust>,
+        provider: &CryptoProvider,
+        host_check: HostCheck,
+    ) -> Arc<Self> {
         Arc::new(Self { trust: Some(Arc::clone(trust)), host_check, ..Self::new(provider) })
     }
 
     /// Creates a verifier that checks only that the server has its certificate's key, for testing this node's
     /// own identity.
-    pub fn for_self_test(provider: &CryptoProvider) -> Arc<Self> {
+    pub(crate) fn for_self_test(provider: &CryptoProvider) -> Arc<Self> {
         Arc::new(Self::new(provider))
     }
 

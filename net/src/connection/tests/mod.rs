@@ -25,35 +25,35 @@ use crate::rt::mailbox::{Sender, Unbound, mailbox};
 /// The first byte of a request selects its handling. The second byte is a numeric argument, N.
 pub(super) mod kind {
     /// Echo at once, not pipelined.
-    pub const ECHO: u8 = b'e';
+    pub(crate) const ECHO: u8 = b'e';
     /// Echo after N milliseconds, pipelined.
-    pub const LATER: u8 = b'l';
+    pub(crate) const LATER: u8 = b'l';
     /// Echo after N milliseconds, not pipelined.
-    pub const ALONE: u8 = b'a';
+    pub(crate) const ALONE: u8 = b'a';
     /// Pipelined. The next `RELEASE` request completes all such requests, newest first.
-    pub const DEFER: u8 = b'd';
-    pub const RELEASE: u8 = b'r';
+    pub(crate) const DEFER: u8 = b'd';
+    pub(crate) const RELEASE: u8 = b'r';
     /// Echo once the test releases it, whether or not the server still accepts requests; pipelined.
-    pub const HELD: u8 = b'o';
-    pub const NO_REPLY: u8 = b'n';
-    pub const CLOSE: u8 = b'c';
+    pub(crate) const HELD: u8 = b'o';
+    pub(crate) const NO_REPLY: u8 = b'n';
+    pub(crate) const CLOSE: u8 = b'c';
     /// Echo, then close.
-    pub const LEAVE: u8 = b'w';
-    pub const ABANDON: u8 = b'x';
+    pub(crate) const LEAVE: u8 = b'w';
+    pub(crate) const ABANDON: u8 = b'x';
     /// Respond with N slices of 64 KiB.
-    pub const BIG: u8 = b'b';
+    pub(crate) const BIG: u8 = b'b';
     /// Echo, then mute for ten times N milliseconds.
-    pub const MUTE: u8 = b'm';
+    pub(crate) const MUTE: u8 = b'm';
     /// Respond with the number of requests in flight when this one started.
-    pub const COUNT: u8 = b'?';
+    pub(crate) const COUNT: u8 = b'?';
     /// Pipelined. Moves the connection to shard N. The third byte selects the response, which is an echo by
     /// default.
-    pub const MOVE: u8 = b'>';
+    pub(crate) const MOVE: u8 = b'>';
     /// Values for the third byte of [`MOVE`]: no response, or a response that mutes for 100 ms.
-    pub const MOVE_SILENT: u8 = b'n';
-    pub const MOVE_MUTE: u8 = b'm';
+    pub(crate) const MOVE_SILENT: u8 = b'n';
+    pub(crate) const MOVE_MUTE: u8 = b'm';
     /// Respond with the shard and the connection's counts of requests, arrivals and cancelled moves.
-    pub const WHERE: u8 = b'h';
+    pub(crate) const WHERE: u8 = b'h';
 }
 
 /// The test service's per-connection state.

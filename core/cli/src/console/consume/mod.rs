@@ -17,7 +17,7 @@ use chronik_wal_format::records::Record;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-pub use self::format::Format;
+pub(crate) use self::format::Format;
 use chronik_net_client::brokers::Brokers;
 use chronik_net_client::member::Member;
 use chronik_net_client::offsets::{extents, resolve};

@@ -9,7 +9,7 @@
 //! ```
 
 mod directory;
-pub mod nodes;
+pub(crate) mod nodes;
 #[cfg(test)]
 mod tests;
 

@@ -45,12 +45,12 @@ pub(super) struct Key {
 }
 
 impl Part {
-    pub fn of_member(id: &Name) -> [Self; 3] {
+    pub(crate) fn of_member(id: &Name) -> [Self; 3] {
         [Self::Member(id.clone()), Self::Target(id.clone()), Self::Current(id.clone())]
     }
 
     /// Returns the position of this part in the deletion order.
-    pub fn deletion_rank(&self) -> u8 {
+    pub(crate) fn deletion_rank(&self) -> u8 {
         match self {
             Self::Current(_) => 0,
             Self::Target(_) => 1,
@@ -77,7 +77,7 @@ impl Part {
 }
 
 impl Key {
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         bytes.put_i16(self.part.record_type(self.kind));
         put_string(&mut bytes, &self.group);
@@ -89,7 +89,7 @@ impl Key {
     }
 
     /// Decodes a key. Returns `None` if the record does not belong to a modern group.
-    pub fn decode(bytes: &[u8]) -> Result<Option<Self>, RecordError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Self>, RecordError> {
         let mut reader = record_reader(bytes);
         let record_type = reader.i16()?;
         let kind = match record_type {

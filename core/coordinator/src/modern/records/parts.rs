@@ -17,7 +17,7 @@ const STANDBY_COUNT: &str = "num.standby.replicas";
 
 impl ModernGroup {
     /// Returns the record value for a part, or `None` if the part has been removed.
-    pub fn value(&self, part: &Part) -> Option<Bytes> {
+    pub(crate) fn value(&self, part: &Part) -> Option<Bytes> {
         Some(match part {
             Part::Member(id) => write_profile(self.kind, self.members.get(id)?.profile.clone()),
             Part::Target(id) if self.kind == Kind::Streams => {
@@ -58,7 +58,7 @@ impl ModernGroup {
     }
 
     /// Restores a part from its record value. The group's indexes are built after all parts are restored.
-    pub fn restore(&mut self, part: &Part, bytes: &[u8]) -> Result<(), RecordError> {
+    pub(crate) fn restore(&mut self, part: &Part, bytes: &[u8]) -> Result<(), RecordError> {
         let (kind, value) = (self.kind, (part.record_type(self.kind), bytes));
         match part {
             Part::Member(id) => {

@@ -124,17 +124,17 @@ flexible! {
 }
 
 impl Epoch {
-    pub fn new(epoch: i32, beside: i64) -> Self {
+    pub(crate) fn new(epoch: i32, beside: i64) -> Self {
         Self { epoch, beside: Some(beside).filter(|number| *number != 0) }
     }
 
-    pub fn parts(&self) -> (i32, i64) {
+    pub(crate) fn parts(&self) -> (i32, i64) {
         (self.epoch, self.beside.unwrap_or(0))
     }
 }
 
 impl Classic {
-    pub fn new(session_timeout_ms: i32, protocols: &[(Name, Bytes)]) -> Self {
+    pub(crate) fn new(session_timeout_ms: i32, protocols: &[(Name, Bytes)]) -> Self {
         Self {
             session_timeout_ms,
             protocols: protocols
@@ -149,7 +149,7 @@ impl Classic {
 /// An optional [`Classic`] in a tagged field, where null is encoded as 0 rather than −1. The field is always
 /// written, because Kafka treats a member without it as a classic member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MaybeClassic(pub Option<Classic>);
+pub(crate) struct MaybeClassic(pub Option<Classic>);
 
 impl Wire for MaybeClassic {
     fn read(reader: &mut Reader<'_>, version: i16) -> Result<Self, WireError> {

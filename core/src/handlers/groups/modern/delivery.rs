@@ -57,7 +57,7 @@ struct Plan {
 }
 
 /// Starts a ShareFetch or ShareAcknowledge request.
-pub fn start(
+pub(crate) fn start(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
     header: RequestHeader,
@@ -112,7 +112,7 @@ pub fn start(
 }
 
 /// Releases the records held by a session that has ended, so that other members can acquire them.
-pub fn release(context: &HandlerContext, session: &Session) {
+pub(crate) fn release(context: &HandlerContext, session: &Session) {
     for shard in context.router.shards() {
         let (group, holder) = session.holder();
         context.router.tell(shard, Request::Share(Box::new(ShareRequest::Release(group, holder))));

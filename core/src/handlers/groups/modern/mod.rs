@@ -9,7 +9,7 @@
 //! rule 25).
 
 pub(crate) mod delivery;
-pub mod sessions;
+pub(crate) mod sessions;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -45,7 +45,7 @@ use crate::shard::controller::{ControllerReply, ControllerRequest};
 const CHANGE_MS: u32 = 2_000;
 
 /// Starts a group coordinator request. Returns either its outcome or a future that produces it.
-pub fn start(
+pub(crate) fn start(
     context: &Rc<HandlerContext>,
     connection: &mut Connection,
     header: RequestHeader,

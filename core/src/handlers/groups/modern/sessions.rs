@@ -16,12 +16,12 @@ use chronik_security::principal::Principal;
 use crate::coordinator::share::window::Holder;
 
 /// The epoch that opens a session.
-pub const OPENS: i32 = 0;
+pub(crate) const OPENS: i32 = 0;
 /// The epoch that closes a session.
-pub const CLOSES: i32 = -1;
+pub(crate) const CLOSES: i32 = -1;
 
 /// Group id, member id and principal. The principal is part of the key because member ids are not secret.
-pub type SessionKey = (Name, Name, Principal);
+pub(crate) type SessionKey = (Name, Name, Principal);
 
 /// The share sessions of a node, and the total number of sessions opened so far.
 #[derive(Debug, Default)]

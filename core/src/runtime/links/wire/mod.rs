@@ -74,7 +74,7 @@ const CACHED_PER_FRAME_MAX: usize = 4_096;
 
 /// The body of a frame is not valid for the frame's kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub(crate) enum Malformed {
     /// The body is not a valid Raft message.
     #[error(transparent)]
     Raft(#[from] FrameFault),
@@ -84,7 +84,7 @@ pub enum Malformed {
 }
 
 /// Encodes a message as frames for a node with `shard_count` shards, and passes them to `take` in order.
-pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame)) {
+pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame)) {
     match message {
         PeerMessage::Raft { group, message } => take(raft_frame(group, message, shard_count)),
         PeerMessage::Heartbeats(mut list) => {
@@ -140,7 +140,7 @@ pub fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMut(Frame
 ///
 /// # Errors
 /// If the frame's kind is unknown, or its body is not valid for that kind.
-pub fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
+pub(crate) fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
     match frame.kind {
         KIND_RAFT => {
             let group = RaftGroupId(frame.group);
