@@ -362,10 +362,14 @@ fn pending_requests_of_an_isolated_coordinator_get_not_coordinator() {
 // --- topic creation and deletion
 
 fn delete(cluster: &mut Cluster, topic: &str) {
+    assert_eq!(delete_code(cluster, topic), 0);
+}
+
+fn delete_code(cluster: &mut Cluster, topic: &str) -> i16 {
     let state = DeleteTopicState::default().with_name(Some(TopicName(text(topic))));
     let request = DeleteTopicsRequest::default().with_topics(vec![state]).with_timeout_ms(10_000);
     match cluster.admin(ControllerRequest::DeleteTopics(request, 6)) {
-        ControllerReply::DeleteTopics(response) => assert_eq!(response.responses[0].error_code, 0),
+        ControllerReply::DeleteTopics(response) => response.responses[0].error_code,
         other => panic!("expected a reply to DeleteTopics, got {other:?}"),
     }
 }
@@ -382,15 +386,14 @@ pub(super) fn move_leader(cluster: &mut Cluster, partition: RaftGroupId, to: i32
 }
 
 #[test]
-fn coordinators_end_when_their_topic_is_deleted() {
+fn the_topic_of_the_coordinators_cannot_be_deleted() {
     let (mut cluster, partition) = cluster();
     let coordinator = cluster.leader(partition);
     let member = join_and_sync(&mut cluster, coordinator, partition);
-    delete(&mut cluster, CONSUMER_OFFSETS);
+    assert_eq!(delete_code(&mut cluster, CONSUMER_OFFSETS), 44, "POLICY_VIOLATION");
     cluster.advance(100);
-    assert_eq!(heartbeat(&mut cluster, coordinator, partition, &member), 16, "NOT_COORDINATOR");
-    assert_eq!(commit_code(Some(cluster.answer(coordinator, commit(partition, "h", 5)))), 16);
-    assert!(cluster[coordinator].shard.coordinators.groups.group_counts().values().all(|count| *count == 0));
+    assert_eq!(heartbeat(&mut cluster, coordinator, partition, &member), 0);
+    assert_eq!(commit_code(Some(cluster.answer(coordinator, commit(partition, "h", 5)))), 0);
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn run(site: &mut Site, others: &[std::path::PathBuf], case: Case) {
 fn run_part(nodes: i32, first: usize, stride: usize) -> Vec<Case> {
     let mut site = Site::new(nodes as usize);
     let mut cases: Vec<_> = cases(nodes).into_iter().skip(first).step_by(stride).collect();
-    let wanted = std::env::var("CHRONIK_CASES").unwrap_or_default();
+    let wanted = std::env::var("CHRONIK_TEST_CASES").unwrap_or_default();
     cases.retain(|case| wanted.split('|').any(|part| format!("{case:?}").contains(part)));
     // For a single node, the other node is that of another cluster.
     let second =
