@@ -16,12 +16,13 @@ use chronik_raft::driver::{Driver, Proposal};
 use chronik_raft::eraftpb::MessageType;
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
+use chronik_wal::entry::LogEntry;
 use chronik_wal::entry::{EntryKind, offset_payload};
 use chronik_wal::identity::shard_of;
 use chronik_wal::partition::FileStore;
 use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::shard_wal::ShardWal;
-use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, ShardId, Term};
+use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 
 use super::events::{Event, Job, JobId, JobOwner, Now, Outputs, ShardLimits, Timer};
 use super::memory::MemoryUse;
@@ -84,6 +85,18 @@ pub(crate) struct ShardContext {
 }
 
 impl ShardContext {
+    /// Returns a replica's applied entries, oldest first, without the batches that are in its files.
+    pub(crate) fn applied_entries<'a>(
+        &'a self,
+        partition: &'a Partition,
+    ) -> impl Iterator<Item = &'a LogEntry> {
+        let unwritten = self.driver.tail(partition.group).into_iter().flat_map(|tail| {
+            let first = partition.files.written().index.next().max(tail.first_index());
+            tail.entries(first, partition.applied.next().max(first), u64::MAX)
+        });
+        partition.files.other_entries(RaftIndex(0)).chain(unwritten)
+    }
+
     /// Returns whether a node is known to use an inter-node protocol version below `version`.
     pub(super) fn is_older_than(&self, node: NodeId, version: u16) -> bool {
         self.older_nodes.get(&node).is_some_and(|own| *own < version)

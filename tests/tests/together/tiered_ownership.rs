@@ -58,6 +58,15 @@ impl Site {
         objects_below(&self.path("bucket")).into_iter().map(|(path, _)| path).collect()
     }
 
+    fn markers(&self) -> Vec<PathBuf> {
+        let mut files = files_below(&self.path("bucket"));
+        // A name with `#` is an unfinished upload.
+        files.retain(|path| {
+            path.to_str().is_some_and(|path| path.contains("/history.") && !path.contains('#'))
+        });
+        files
+    }
+
     /// Returns a file of the store that contains `text`, once there is one.
     fn uploaded(&self, text: &str) -> PathBuf {
         let has_text = |path: &PathBuf| {
@@ -134,6 +143,62 @@ fn copies_beside_the_running_cluster_delete_nothing() {
 }
 
 #[test]
+fn a_snapshot_beside_its_running_original_neither_deletes_nor_misleads_a_restore() {
+    let site = Site::new();
+    let mut live = site.start("live", &[]);
+    // One topic on each shard.
+    let topics = ["one", "two"];
+    for topic in topics {
+        create(&mut live.connect(), topic, 1, &TIERED);
+        site.upload(&live, topic, &format!("{topic}-1"));
+    }
+    site.uploaded("\"two\"");
+    live.process().signal(libc::SIGSTOP);
+    run("cp", Command::new("cp").arg("-a").args([live.data_dir(), site.path("copy")]));
+    live.process().signal(libc::SIGCONT);
+    let (before, copy) = (site.objects(), site.start("copy", &[]));
+    produce(&copy, "one", "wrong", now_ms());
+    delete(&mut copy.connect(), "two");
+    wait_for_warning(&copy, "another copy of this cluster owns");
+    assert!(!soon(SWEEP, || before.iter().any(|path| !path.exists())));
+    drop(copy);
+    topics.iter().for_each(|topic| drop(site.upload(&live, topic, &format!("{topic}-2"))));
+    drop(live);
+    let new = site.start("new", &[]);
+    command(&new, &site.restore());
+    assert_eq!(topics.map(|topic| records(&new, topic)), ["one-1 one-2", "two-1 two-2"]);
+}
+
+#[test]
+fn tiered_objects_next_to_a_missing_one_are_restored_or_kept() {
+    let site = Site::new();
+    let mut old = site.start("old", &[]);
+    let topics = ["first", "middle", "last"];
+    topics.iter().for_each(|topic| create(&mut old.connect(), topic, 1, &TIERED));
+    let objects = [0, 1, 2].map(|number| {
+        topics.iter().for_each(|topic| produce(&old, topic, &format!("{topic}-{number}"), now_ms()));
+        topics.map(|topic| site.uploaded(&format!("{topic}-{number}")))
+    });
+    topics.iter().for_each(|topic| wait_until_remote(&mut old.connect(), topic, 0));
+    old.stop_cleanly();
+    old.restart();
+    eventually("a marker has the end of each topic", TIMEOUT, || {
+        site.markers().iter().filter(|path| path.to_str().unwrap().contains(".0.3.")).count() == 3
+    });
+    site.uploaded("\"last\"");
+    drop(old);
+    (0..3).for_each(|number| fs::remove_file(&objects[number][number]).unwrap());
+    let new = site.start("new", &[("store.restore.grace.ms", "0")]);
+    let report = refusal(&new.address(), &site.restore());
+    assert!(topics.iter().all(|topic| report.contains(&format!("problem: {topic}-0"))), "{report}");
+    assert_eq!(topics.map(|topic| records(&new, topic)), ["first-1 first-2", "middle-0", "last-0 last-1"]);
+    (1..4).for_each(|_| produce(&new, "middle", "new", now_ms()));
+    delete_records(&mut new.connect(), "middle", 4);
+    eventually("the restored object expires", TIMEOUT, || !objects[0][1].exists());
+    assert!(objects[2][1].exists());
+}
+
+#[test]
 fn a_restore_returns_the_history_after_a_rollback_of_the_disks() {
     let site = Site::new();
     let mut broker = site.start("data", &[]);
@@ -178,7 +243,9 @@ fn a_restore_with_missing_and_corrupt_objects_is_harmless_and_repeatable() {
     // Records reach their files, and so the store, at once if they are large.
     let padding = " ".repeat(300_000);
     let upload = |topic, number| {
-        (0..2).for_each(|_| produce(&old, topic, &format!("{topic}-{number}{padding}"), now_ms()));
+        for value in [format!("before-{number}{padding}"), format!("{topic}-{number}{padding}")] {
+            produce(&old, topic, &value, now_ms());
+        }
         site.uploaded(&format!("{topic}-{number}"))
     };
     let (gap, corrupt) = (
@@ -256,8 +323,10 @@ fn lost_objects_and_backups_are_uploaded_again() {
         .iter()
         .for_each(|path| fs::remove_file(path).unwrap());
     fs::write(&objects[2], "short").unwrap();
+    site.markers().iter().for_each(|path| fs::remove_file(path).unwrap());
     fs::remove_dir_all(site.uploaded("\"table\"").parent().unwrap()).unwrap();
     ["value-0", "value-3", "\"table\""].iter().for_each(|text| drop(site.uploaded(text)));
+    eventually("the markers are replaced", TIMEOUT, || site.markers().len() == 2);
     command(&broker, "store check --read");
     broker.kill();
     let new = site.start("new", &[]);

@@ -185,7 +185,9 @@ fn google_and_an_s3_bucket_with_object_lock_work_over_https() {
     let _machine = lock::machine_shared();
     let google = Emulator::start("s3");
     let key = KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap().serialize_pem();
-    let account = serde_json::json!({ "type": "service_account", "private_key": key, "private_key_id": "1", "client_email": "a@example.invalid" });
+    let account = serde_json::json!({
+        "type": "service_account", "private_key": key, "private_key_id": "1", "client_email": "a@example.invalid"
+    });
     fs::write(google.path("account.json"), account.to_string()).unwrap();
     google.check_life_cycle(
         "gs://test/prefix",

@@ -140,9 +140,12 @@ impl Target<'_> {
         if let Some(region) = self.settings.region.as_deref().or(self.keys.first(&REGION)?) {
             builder = builder.with_region(region);
         }
-        // A key id alone would be ignored, and the objects would not be encrypted with it.
+        // A key or its id alone would be ignored, and the objects would not be encrypted with it.
         if self.keys.get("AWS_SSE_KMS_KEY_ID").is_some() {
             builder = builder.with_sse_kms_encryption(self.keys.require("AWS_SSE_KMS_KEY_ID")?);
+        }
+        if self.keys.get("AWS_SSE_CUSTOMER_KEY_BASE64").is_some() {
+            builder = builder.with_ssec_encryption(self.keys.require("AWS_SSE_CUSTOMER_KEY_BASE64")?);
         }
         for name in S3_OPTIONS.into_iter().filter(|name| self.keys.get(name).is_some()) {
             let key = name.to_ascii_lowercase().parse().map_err(|error| format!("{name}: {error}"))?;

@@ -70,6 +70,12 @@ impl History {
         Self { generation, log_start, end: list.highest_end(), last: list.last() }
     }
 
+    /// Returns the offset up to which the objects had been uploaded when the newest marker was stored.
+    #[must_use]
+    pub fn end(&self) -> KafkaOffset {
+        self.end
+    }
+
     pub(super) fn parse(name: &str) -> Option<Self> {
         let numbers: Option<Vec<u64>> =
             name.strip_prefix("history.")?.split('.').map(|part| part.parse().ok()).collect();

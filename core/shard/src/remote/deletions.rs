@@ -11,6 +11,9 @@ use super::StoreOwner;
 use crate::context::ShardContext;
 use crate::tiering::Task;
 
+/// Time without deletions after a restart of all nodes. A running original evicts its copy within half of it.
+const PROBATION_MS: i64 = 12_000;
+
 /// Why objects may be deleted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Reason {
@@ -43,6 +46,8 @@ pub(crate) struct Ownership {
     pub(crate) is_lost: bool,
     /// The Unix time in milliseconds at which the cluster was found to be an older copy.
     pub(crate) rolled_back_ms: Option<i64>,
+    /// The Unix time in milliseconds at which all nodes were found to have restarted.
+    pub(crate) restarted_ms: Option<i64>,
     /// The Unix time in milliseconds at which `cluster restore` ended.
     pub(crate) restored_ms: Option<i64>,
     /// The deletions that wait for the next check.
@@ -60,14 +65,17 @@ impl ShardContext {
         !path.starts_with(&self.own_path(""))
     }
 
-    /// Returns whether the records in a directory are kept, so that an operator can repeat a restore.
+    /// Returns whether the records in a directory are kept, so that an operator can repeat a restore, or because this
+    /// cluster may yet turn out to be a copy.
     pub(crate) fn is_in_grace_period(&self, directory: &str) -> bool {
-        let Ownership { rolled_back_ms, restored_ms, .. } = self.remote.ownership;
+        let Ownership { rolled_back_ms, restarted_ms, restored_ms, .. } = self.remote.ownership;
         let since_ms = rolled_back_ms.max(restored_ms.filter(|_| self.is_inherited(directory)));
-        since_ms.is_some_and(|since_ms| {
-            since_ms == i64::MAX
-                || self.now.wall_ms.saturating_sub(since_ms).max(0) < restore_grace_ms(&self.snapshot.layers)
-        })
+        let is_within = |since_ms: i64, limit_ms: i64| {
+            let elapsed_ms = self.now.wall_ms.saturating_sub(since_ms).max(0);
+            since_ms == i64::MAX || elapsed_ms < restore_grace_ms(&self.snapshot.layers).min(limit_ms)
+        };
+        since_ms.is_some_and(|since_ms| is_within(since_ms, i64::MAX))
+            || restarted_ms.is_some_and(|since_ms| is_within(since_ms, PROBATION_MS))
     }
 
     /// Sends a deletion whose check has succeeded. Gives it back during a grace period.

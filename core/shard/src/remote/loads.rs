@@ -129,15 +129,7 @@ impl ShardContext {
     fn aborted_in(&self, group: RaftGroupId, footer: &Footer, block: usize) -> Vec<AbortedTransaction> {
         let offsets = footer.offsets_of(block);
         let mut aborted = footer.aborted_in(&offsets);
-        let name = self.partitions.get(&group).map(|partition| &partition.name);
-        let start = name.and_then(|name| {
-            self.snapshot
-                .store
-                .restored
-                .get(&name.topic_id)?
-                .partitions
-                .get(usize::try_from(name.index).ok()?)
-        });
+        let start = self.restored_start(group);
         for &(producer_id, first_offset, last_offset) in
             start.iter().flat_map(|start| start.cut_transactions())
         {

@@ -22,6 +22,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use chronik_core_config::broker::BrokerConfig;
+use chronik_core_metadata::store::PartitionStart;
 use chronik_text::rate_limit::LogRateLimit;
 use chronik_wal::tiered::{ObjectId, ObjectKey, ObjectList, StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
@@ -211,6 +212,12 @@ impl ShardContext {
             && partition.is_compacted()
             && !partition.config.tiering.is_copy_disabled
             && !partition.depends_on_store()
+    }
+
+    /// Returns the state with which a partition was restored, if it was.
+    pub(crate) fn restored_start(&self, group: RaftGroupId) -> Option<&PartitionStart> {
+        let name = &self.partitions.get(&group)?.name;
+        self.snapshot.store.restored.get(&name.topic_id)?.partitions.get(usize::try_from(name.index).ok()?)
     }
 
     /// Returns whether a partition's new records go to the store.

@@ -101,6 +101,8 @@ pub struct Budgets {
     pub(crate) uploaded: Budget,
     /// The budget for reads from the object store.
     pub(crate) loaded: Budget,
+    /// The newest generation that any shard has found in the object store. It makes the others check at once.
+    pub(crate) store_generation: AtomicU64,
 }
 
 /// The leader's state for a throttled member.

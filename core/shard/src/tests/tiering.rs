@@ -144,8 +144,8 @@ fn a_cold_read_loads_each_byte_once_and_an_idle_partition_costs_nothing() {
     rig.advance(60_000);
     assert_eq!(
         (rig.store.request_count, rig.shard.remote_cache_usage()),
-        (2, (0, 0)),
-        "only the identity check"
+        (41, (0, 0)),
+        "only three requests every five seconds for the owner, and one search for lost objects"
     );
     rig.store.request_count = 0;
     consume(&mut rig, group);

@@ -5,13 +5,16 @@
 //!
 //! | the controller finds | meaning | it writes |
 //! |---|---|---|
-//! | one of its nodes | the same history | the current nodes |
-//! | none, and has never owned the directory | all nodes have restarted, perhaps from a backup | a new generation |
-//! | none, and has owned the directory | a copy was started beside this cluster | a new generation that evicts the copy |
-//! | one of its nodes among the evicted | this cluster is that copy | nothing |
+//! | one of its nodes among the evicted | this cluster is a copy | nothing |
+//! | a process that it has never seen, and has owned the directory | a copy was started beside this cluster | a new generation that evicts the copy |
+//! | one of its running nodes, or has owned the directory | the same history | the current nodes |
+//! | none of these | all nodes have restarted, perhaps from a backup | a new generation |
 //!
-//! The object is a [`Backup`] whose time is that of the last rollback, or -1. Its parts are the generation and the
-//! metadata index (u64 each), the members (u128 each) and the evicted processes.
+//! In the last case the previous owner may still be running, so deletions wait until it has had time to react.
+//!
+//! The object is a [`Backup`] whose time is that of the last rollback, or -1. Its parts are the generation, the
+//! metadata index and the time of the last restart or -1 (8 bytes each), the members (u128 each) and the evicted
+//! processes.
 
 use bytes::{Buf as _, Bytes};
 use chronik_wal::tiered::{Backup, FormatError, History};
@@ -23,6 +26,8 @@ pub(super) struct Claim {
     pub(super) generation: u64,
     /// When an older copy of the cluster was last found, in Unix milliseconds.
     pub(super) rolled_back_ms: Option<i64>,
+    /// When a cluster last took the directory from processes that it did not know to be gone.
+    pub(super) restarted_ms: Option<i64>,
     metadata_index: RaftIndex,
     members: Vec<u128>,
     evicted: Vec<u128>,
@@ -30,9 +35,13 @@ pub(super) struct Claim {
 
 /// What a shard knows about its cluster.
 pub(super) struct Claimant {
-    /// The incarnation ids of all registered nodes, and of those that are up.
+    /// The incarnation ids of this process, of all registered nodes, and of those that are up. A node that has just
+    /// started is still registered with the id of its previous process, or that of the node that was copied.
+    pub(super) own: u128,
     pub(super) registered: Vec<u128>,
     pub(super) up: Vec<u128>,
+    /// The ids that were registered earlier, as far as this process has seen them.
+    pub(super) former: Vec<u128>,
     pub(super) metadata_index: RaftIndex,
     /// The last index of the metadata log when this process started.
     pub(super) startup_index: RaftIndex,
@@ -45,7 +54,8 @@ impl Claim {
     pub(super) fn encode(&self) -> Bytes {
         let ids = |ids: &[u128]| ids.iter().flat_map(|id| id.to_le_bytes()).collect();
         let numbers =
-            [self.generation, self.metadata_index.0].into_iter().flat_map(u64::to_le_bytes).collect();
+            [self.generation, self.metadata_index.0, self.restarted_ms.unwrap_or(-1).cast_unsigned()];
+        let numbers = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
         Backup {
             wall_ms: self.rolled_back_ms.unwrap_or(-1),
             parts: vec![numbers, ids(&self.members), ids(&self.evicted)],
@@ -60,14 +70,19 @@ impl Claim {
         Ok(Self {
             generation: numbers.try_get_u64_le()?,
             metadata_index: RaftIndex(numbers.try_get_u64_le()?),
+            restarted_ms: Some(numbers.try_get_i64_le()?).filter(|ms| *ms >= 0),
             rolled_back_ms: Some(wall_ms).filter(|ms| *ms >= 0),
             members: ids(members),
             evicted: ids(evicted),
         })
     }
 
+    pub(super) fn names(&self, process: u128) -> bool {
+        self.members.contains(&process)
+    }
+
     pub(super) fn belongs_to(&self, cluster: &Claimant) -> bool {
-        self.members.iter().any(|member| cluster.registered.contains(member))
+        cluster.up.iter().any(|process| self.names(*process))
     }
 
     /// Returns the claim that the active controller should store, or `None` if its cluster was evicted.
@@ -75,17 +90,22 @@ impl Claim {
         let mut next =
             Self { members: cluster.up.clone(), metadata_index: cluster.metadata_index, ..self.clone() };
         next.evicted.retain(|process| !cluster.registered.contains(process));
-        // An older claim than the known one comes from a delayed write, or the object was lost.
-        if self.belongs_to(cluster) || (cluster.generation > 0 && self.generation <= cluster.generation) {
-            return Some(Self { generation: self.generation.max(cluster.generation), ..next });
-        }
-        if next.evicted.len() < self.evicted.len() {
+        if next.evicted.len() < self.evicted.len() && !self.names(cluster.own) {
             return None;
         }
-        if cluster.generation > 0 {
-            next.evicted.clone_from(&self.members);
-        } else if self.metadata_index > cluster.startup_index {
-            next.rolled_back_ms = Some(cluster.wall_ms);
+        let mut unknown = self.members.clone();
+        unknown.retain(|process| !cluster.registered.contains(process) && !cluster.former.contains(process));
+        let has_owned = cluster.generation > 0;
+        // An older claim than the known one comes from a delayed write, or the object was lost.
+        if has_owned && !unknown.is_empty() && self.generation >= cluster.generation {
+            next.evicted = unknown;
+        } else if has_owned || self.belongs_to(cluster) {
+            return Some(Self { generation: self.generation.max(cluster.generation), ..next });
+        } else if !self.members.is_empty() {
+            next.restarted_ms = Some(cluster.wall_ms);
+            if self.metadata_index > cluster.startup_index {
+                next.rolled_back_ms = Some(cluster.wall_ms);
+            }
         }
         Some(Self { generation: History::next_generation(self.generation, cluster.wall_ms), ..next })
     }
@@ -98,8 +118,10 @@ mod tests {
     fn cluster(nodes: &[u128], startup_index: u64, generation: u64) -> Claimant {
         let (metadata_index, startup_index) = (RaftIndex(startup_index + 3), RaftIndex(startup_index));
         Claimant {
+            own: nodes[0],
             registered: nodes.to_vec(),
             up: nodes.to_vec(),
+            former: Vec::new(),
             metadata_index,
             startup_index,
             generation,
@@ -110,12 +132,20 @@ mod tests {
     #[test]
     fn only_a_restart_of_all_nodes_begins_a_generation_and_only_older_disks_a_grace_period() {
         let first = Claim::default().renewed(&cluster(&[1, 2, 3], 0, 0)).unwrap();
-        let rolling = first.renewed(&cluster(&[4, 2, 3], 3, 0)).unwrap();
-        assert_eq!((rolling.generation, rolling.rolled_back_ms), (first.generation, None));
-        for (startup_index, rolled_back_ms) in [(6, None), (3, Some(7))] {
-            let restarted = rolling.renewed(&cluster(&[5, 6, 7], startup_index, 0)).unwrap();
+        for rolling in [
+            cluster(&[4, 2, 3], 3, 0),
+            Claimant { former: vec![1], ..cluster(&[2, 3, 4], 0, first.generation) },
+        ] {
+            let claim = first.renewed(&rolling).unwrap();
+            assert_eq!(
+                (claim.generation, claim.restarted_ms, claim.rolled_back_ms),
+                (first.generation, None, None)
+            );
+        }
+        for (startup_index, rolled_back_ms) in [(3, None), (2, Some(7))] {
+            let restarted = first.renewed(&cluster(&[5, 6, 7], startup_index, 0)).unwrap();
             assert!(restarted.generation > first.generation);
-            assert_eq!(restarted.rolled_back_ms, rolled_back_ms);
+            assert_eq!((restarted.restarted_ms, restarted.rolled_back_ms), (Some(7), rolled_back_ms));
             assert_eq!(Claim::decode(&restarted.encode()), Ok(restarted));
         }
     }
@@ -129,6 +159,19 @@ mod tests {
         for claim in [reclaimed, restarted] {
             assert!(claim.generation > copy.generation);
             assert_eq!(claim.renewed(&cluster(&[2], 5, copy.generation)), None);
+        }
+    }
+
+    /// The copy's third node is still registered as the original's process, whether or not it runs.
+    #[test]
+    fn a_copy_of_running_nodes_is_evicted_although_it_knows_their_ids() {
+        let original = Claim::default().renewed(&cluster(&[1, 2, 3], 0, 0)).unwrap();
+        for up in [vec![4, 5], vec![4, 5, 3]] {
+            let copy = Claimant { up, former: vec![1, 2], ..cluster(&[4, 5, 3], 3, 0) };
+            let claim = original.renewed(&copy).unwrap();
+            let reclaimed = claim.renewed(&cluster(&[1, 2, 3], 0, original.generation)).unwrap();
+            assert!(reclaimed.generation > claim.generation);
+            assert_eq!(reclaimed.renewed(&Claimant { generation: claim.generation, ..copy }), None);
         }
     }
 }

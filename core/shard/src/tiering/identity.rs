@@ -7,6 +7,8 @@
 //! Invariant: a shard uploads only after a successful check, and each deletion waits for a check of its own. A node
 //! that has another bucket, or whose shared directory is not mounted, therefore changes nothing there.
 
+use std::sync::atomic::Ordering;
+
 use chronik_core_config::tiering::READ_ONLY;
 use chronik_core_metadata::command::TIERING_IDENTIFIED;
 use chronik_wal::planted::{Bug, is_planted};
@@ -22,9 +24,14 @@ use crate::remote::deletions::Deletion;
 
 /// Interval between checks while nothing is deleted.
 const CHECK_EVERY_MS: u64 = 60_000;
-/// The same on the active controller, which must notice a copy of its cluster. A shard waits twice as long for the
-/// controller's claim before it reports another owner.
-const CLAIM_EVERY_MS: u64 = 10_000;
+/// The same on shard 0, which must notice a copy of its cluster.
+const CLAIM_EVERY_MS: u64 = 5_000;
+/// Time for which a shard waits for the controller's claim before it reports another owner.
+const FOREIGN_MS: u64 = 20_000;
+/// Time within which a node that is up has registered its current process.
+const REGISTRATION_MS: u64 = 3_000;
+/// Maximum number of earlier incarnation ids that are remembered.
+const FORMER_MAX: usize = 1_024;
 /// Maximum time before the claim follows a change of the metadata.
 const REFRESH_MS: u64 = 2_000;
 /// Maximum size of the objects that a check reads.
@@ -33,7 +40,8 @@ const OBJECT_BYTES_MAX: u64 = 64 << 10;
 const TAKEN_OVER: &str = "a restored cluster has taken over this cluster's objects, so this cluster may not change the \
                           store; stop this cluster";
 const NO_IDENTITY: &str = "this cluster's identity object is not in the store; check that store.url names the same \
-                           bucket or shared directory on every node";
+                           bucket or shared directory on every node; if it does, and the object was deleted, \
+                           create an empty object `identity` in the cluster's directory there";
 const OTHER_OWNER: &str = "another copy of this cluster owns its objects, so this cluster may not change the store; \
                            stop one of them, and restart all nodes of this one if it is to continue";
 const IS_READ_ONLY: &str = "store.read.only is set, so this cluster may not change the store; if the original cluster \
@@ -68,6 +76,10 @@ pub(super) struct Identity {
     /// The claim that the running check has read or written.
     claim: Claim,
     foreign_since_ms: Option<u64>,
+    /// The incarnation ids that are no longer registered, oldest first.
+    former: Vec<u128>,
+    /// The newest generation that another shard of this node had found at the last look.
+    node_generation: u64,
     /// The incarnation id of this node's previous process, and the end of the metadata log that it has left.
     previous: (Option<Uuid>, RaftIndex),
     /// The metadata that the latest check is based on: its index, its incarnation ids, and `store.read.only`.
@@ -88,6 +100,7 @@ impl Identity {
         // A node with an empty disk is no older copy of anything.
         let index = context.driver.last_index(RaftGroupId::METADATA).unwrap_or(RaftIndex(u64::MAX));
         self.previous = (own_incarnation(context), index);
+        self.follow_metadata(context);
     }
 
     /// Returns whether this shard may upload, and request deletions.
@@ -106,14 +119,19 @@ impl Identity {
                 .into_iter()
                 .for_each(|one| drop(context.send_deletion(one)));
         }
-        // Until this process is registered, its metadata may be that of an old backup.
-        if self.is_checking
-            || context.snapshot.tiering_level == 0
-            || own_incarnation(context) == self.previous.0
-        {
+        if self.is_checking || context.snapshot.tiering_level == 0 {
             return;
         }
         self.follow_metadata(context);
+        // Until this process is registered, its metadata may be that of an old backup.
+        if own_incarnation(context) == self.previous.0 {
+            return;
+        }
+        let on_node = context.remote.budgets.store_generation.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.node_generation, on_node) < on_node && self.claim.generation < on_node
+        {
+            self.check_again();
+        }
         let has_deletions = !context.remote.ownership.waiting.is_empty() && !self.has_failed;
         if self.next_at_ms > context.now.mono_ms && !has_deletions {
             return;
@@ -142,6 +160,8 @@ impl Identity {
         } else if is_controller(context) {
             self.next_at_ms = self.next_at_ms.min(context.now.mono_ms + REFRESH_MS);
         }
+        self.former.extend(self.metadata.1.iter().filter(|process| !registered.contains(process)));
+        self.former.drain(..self.former.len().saturating_sub(FORMER_MAX));
         self.metadata = (snapshot.index, registered, is_read_only);
     }
 
@@ -202,7 +222,9 @@ impl Identity {
         let brokers =
             || context.snapshot.brokers.iter().map(|(node, broker)| (node, broker.incarnation.as_u128()));
         let cluster = Claimant {
+            own: own_incarnation(context).unwrap_or_default().as_u128(),
             registered: brokers().map(|(_, id)| id).collect(),
+            former: [&self.former[..], &self.metadata.1].concat(),
             up: brokers()
                 .filter(|(node, _)| **node == context.node || context.nodes_up.contains(node))
                 .map(|(_, id)| id)
@@ -213,22 +235,23 @@ impl Identity {
             wall_ms: context.now.wall_ms,
         };
         // There is no claim while the controller runs an older release.
-        let is_own = found.as_ref().is_none_or(|claim| claim.belongs_to(&cluster));
+        let is_own = found.as_ref().is_none_or(|claim| claim.names(cluster.own));
         self.claim = found.unwrap_or_default();
+        context.remote.budgets.store_generation.fetch_max(self.claim.generation, Ordering::Relaxed);
+        let now_ms = context.now.mono_ms;
+        let foreign_ms = if is_own { 0 } else { now_ms - *self.foreign_since_ms.get_or_insert(now_ms) };
+        // In a copy of running nodes, the others look like the owner until they have registered.
+        let is_unsure = !is_own && cluster.generation == 0 && self.claim.belongs_to(&cluster);
         match self.claim.renewed(&cluster) {
             None => self.refuse(context, OTHER_OWNER, CLAIM_EVERY_MS),
+            Some(_) if is_unsure && foreign_ms < REGISTRATION_MS => self.retry(context, RETRY_MS),
             Some(claim) if is_controller(context) && claim != self.claim => {
                 self.is_owner &= is_own;
                 self.claim = claim;
                 self.send(context, Step::WriteClaim);
             }
-            Some(_) if is_own => self.claim_holds(context),
-            Some(_)
-                if *self.foreign_since_ms.get_or_insert(context.now.mono_ms) + 2 * CLAIM_EVERY_MS
-                    < context.now.mono_ms =>
-            {
-                self.refuse(context, OTHER_OWNER, REFRESH_MS);
-            }
+            Some(_) if is_own || self.claim.belongs_to(&cluster) => self.claim_holds(context),
+            Some(_) if foreign_ms > FOREIGN_MS => self.refuse(context, OTHER_OWNER, REFRESH_MS),
             Some(_) => {
                 self.is_owner = false;
                 self.retry(context, RETRY_MS);
@@ -240,6 +263,8 @@ impl Identity {
         let ownership = &mut context.remote.ownership;
         let should_log = self.claim.rolled_back_ms > ownership.rolled_back_ms;
         ownership.generation = ownership.generation.max(self.claim.generation);
+        ownership.restarted_ms = self.claim.restarted_ms;
+        context.remote.budgets.store_generation.fetch_max(self.claim.generation, Ordering::Relaxed);
         ownership.rolled_back_ms = ownership.rolled_back_ms.max(self.claim.rolled_back_ms);
         if should_log && context.id.0 == 0 && context.is_in_grace_period(&context.own_path("")) {
             tracing::warn!(
@@ -260,7 +285,7 @@ impl Identity {
         context.remote.ownership.is_lost = false;
         let is_restoring = context.remote.ownership.restored_ms == Some(i64::MAX);
         self.next_at_ms = context.now.mono_ms
-            + if is_controller(context) || is_restoring { CLAIM_EVERY_MS } else { CHECK_EVERY_MS };
+            + if context.id.0 == 0 || is_restoring { CLAIM_EVERY_MS } else { CHECK_EVERY_MS };
         self.refused.extend(self.deletions.drain(..).filter_map(|deletion| context.send_deletion(deletion)));
     }
 

@@ -6,7 +6,7 @@
 use chronik_wal::tiered::{History, ObjectList, StoreError, StoreRequest};
 use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
-use super::{RETRY_MS, Task};
+use super::{RETRY_MS, Task, scrub};
 use crate::context::ShardContext;
 use crate::remote::StoreOwner;
 
@@ -17,6 +17,9 @@ pub(super) struct Marker {
     stored: (u64, KafkaOffset),
     /// The time of the next attempt; `u64::MAX` during one.
     next_at_ms: u64,
+    /// The path of the newest marker, and when to check that it still exists.
+    path: String,
+    find_at_ms: u64,
 }
 
 impl Marker {
@@ -36,13 +39,22 @@ impl Marker {
                     History::of(generation, partition.log_start, partition.objects().unwrap_or(&empty))
                 ),
             };
-            self.next_at_ms = u64::MAX;
+            (self.path, self.next_at_ms) = (context.own_path(path), u64::MAX);
             context.ask_store(
                 StoreOwner::Task(group, Task::Marker(term, wanted)),
-                StoreRequest::Put(context.own_path(path), Vec::new()),
+                StoreRequest::Put(self.path.clone(), Vec::new()),
             );
+        } else if self.next_at_ms == 0 && !self.path.is_empty() && self.find_at_ms <= context.now.mono_ms {
+            self.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
+            context
+                .ask_store(StoreOwner::Task(group, Task::FindMarker), StoreRequest::Head(self.path.clone()));
         }
         wanted.0 == self.stored.0
+    }
+
+    /// Makes a new marker due, because the stored one is missing.
+    pub(super) fn lost(&mut self) {
+        self.stored = Default::default();
     }
 
     pub(super) fn request_done(
@@ -57,6 +69,7 @@ impl Marker {
             return context.store_failed(group, "upload the log start offset", &error);
         }
         (self.stored, self.next_at_ms) = (sent, 0);
+        self.find_at_ms = context.now.mono_ms.saturating_add(scrub::interval_ms(context));
         context.remote.marked_starts.insert(group, sent.1);
     }
 }

@@ -74,6 +74,8 @@ pub(crate) enum Task {
     Purge(Purge),
     /// The upload of a marker with this generation and log start.
     Marker(Term, (u64, KafkaOffset)),
+    /// The check that the newest marker still exists.
+    FindMarker,
     /// A request of the running pass in `scrub`.
     Scrub,
     /// The check that the newest backup still exists.
@@ -252,6 +254,12 @@ impl Tiering {
             Task::Marker(term, sent) => {
                 if let Some(led) = led.filter(|led| led.term == term) {
                     led.marker.request_done(context, group, sent, result.map(drop));
+                }
+            }
+            Task::FindMarker => {
+                if let (Some(led), Err(StoreError::NotFound)) = (led, result) {
+                    led.marker.lost();
+                    self.identity.check_again();
                 }
             }
             Task::Scrub => self.scrub_request_done(context, result),

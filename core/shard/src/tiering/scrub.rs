@@ -12,7 +12,7 @@ use chronik_wal::partition::FilesError;
 use chronik_wal::tiered::{
     Block, Checkpoint, Footer, ObjectList, Row, StoreError, StoreRequest, StoreResponse, TieredChange,
 };
-use chronik_wal::types::{RaftGroupId, RaftIndex, Term};
+use chronik_wal::types::{RaftGroupId, Term};
 
 use super::upload::{BlockJob, ReadBlock};
 use super::{Task, Tiering};
@@ -48,15 +48,8 @@ pub(super) struct Pass {
 
 /// Returns the listed objects that have an entry in the partition's Raft log, newest first.
 fn logged_objects(context: &ShardContext, group: RaftGroupId) -> Option<Vec<(Row, u8)>> {
-    let (partition, tail) = (context.partitions.get(&group)?, context.driver.tail(group)?);
-    let first = partition.files.written().index.next().max(tail.first_index());
-    let unwritten = tail.entries(first, partition.applied.next().max(first), u64::MAX);
-    let entries: Vec<_> = partition
-        .files
-        .other_entries(RaftIndex(0))
-        .chain(unwritten)
-        .filter_map(|entry| entry.tiered())
-        .collect();
+    let partition = context.partitions.get(&group)?;
+    let entries: Vec<_> = context.applied_entries(partition).filter_map(|entry| entry.tiered()).collect();
     let (mut wanted, mut rows) = (partition.objects()?.last(), Vec::new());
     for entry in entries.iter().rev() {
         if let TieredChange::Object { previous, run_length, row, .. } = entry.change

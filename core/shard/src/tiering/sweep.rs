@@ -8,8 +8,8 @@
 //! tell deleted records from lost ones.
 
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::tiered::{Garbage, StoreError, StoreRequest};
-use chronik_wal::types::{RaftGroupId, Term};
+use chronik_wal::tiered::{Garbage, ObjectList, StoreError, StoreRequest};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
 use super::{RETRY_MS, Task};
 use crate::context::ShardContext;
@@ -25,6 +25,14 @@ pub(super) struct Sweeper {
     next: Option<(Garbage, u64)>,
     /// A directory that the last sweep left out, because of the grace period after a restore.
     skipped: Option<String>,
+}
+
+/// Returns the end with which a partition was restored. An earlier cluster's objects beyond it hold other records than
+/// this log has at those offsets, so this log's retention does not apply to them.
+fn restored_end(context: &ShardContext, group: RaftGroupId) -> Option<KafkaOffset> {
+    let start = context.restored_start(group)?;
+    let list = start.list().and_then(|list| ObjectList::from_bytes(&list).ok()?);
+    Some(list.map_or(start.log_start, |list| list.end().max(start.log_start)))
 }
 
 impl Sweeper {
@@ -85,11 +93,13 @@ impl Sweeper {
             .or(self.skipped.take());
         match (result, directories.pop()) {
             (Ok(()), Some(directory)) => {
+                let end = restored_end(context, group).filter(|_| context.is_inherited(&directory));
+                let log_start = end.map_or(garbage.log_start, |end| end.min(garbage.log_start));
                 context.delete_objects(
                     group,
                     Task::Sweep(term, garbage, directories),
                     directory,
-                    Reason::Garbage(garbage),
+                    Reason::Garbage(Garbage { log_start, ..garbage }),
                 );
             }
             (Ok(()), None) => (self.swept, self.next) = ((garbage, context.now.mono_ms), None),

@@ -187,10 +187,12 @@ fn find_point(
         listing.start = listing.start.max(start.log_start);
         cut.extend(start.cut_transactions());
     }
-    let point = match kind {
+    let mut point = match kind {
         Kind::Compacted => find_verified(&place, listing)?,
-        _ => RestorePoint::find(&listing, false, &mut |key, size| place.footer(key, size))?,
+        _ => find_tiered(&place, listing)?,
     };
+    let found_end = point.skipped.as_ref().map_or(point.end(), |skipped| skipped.end);
+    point.missing.extend(Some(found_end..history.end()).filter(|offsets| !offsets.is_empty()));
     // The metadata's backup may be a few seconds older than the first transaction.
     let newest_ms =
         point.list.as_ref().and_then(|list| list.rows().last()).map(|row| row.retention_timestamp);
@@ -205,6 +207,25 @@ fn find_point(
     let list = point.list.as_ref().map(ObjectList::to_bytes).unwrap_or_default();
     let start = PartitionStart::new(point.log_start, &list).with_cut_transactions(cut);
     Ok((point, start, term))
+}
+
+/// Returns the restore point of a tiered partition. If its first objects are missing, it begins after them.
+fn find_tiered(place: &PartitionDirectory<'_>, mut listing: Listing) -> Result<RestorePoint, Failure> {
+    let read = &mut |key: &_, size| place.footer(key, size);
+    let point = RestorePoint::find(&listing, false, read)?;
+    if point.list.is_some() || point.skipped.is_none() {
+        return Ok(point);
+    }
+    let starts: BTreeSet<_> = listing.objects.keys().map(|key| key.from).collect();
+    for start in starts.into_iter().filter(|start| *start > point.log_start) {
+        listing.start = start;
+        let later = RestorePoint::find(&listing, false, read)?;
+        if later.list.is_some() {
+            let missing = std::iter::once(point.log_start..start).chain(later.missing).collect();
+            return Ok(RestorePoint { missing, ..later });
+        }
+    }
+    Ok(point)
 }
 
 /// Returns the restore point of a compacted partition. Its leader must read every object before it serves any record,

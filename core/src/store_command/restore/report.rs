@@ -93,19 +93,18 @@ impl TopicPlan {
                 ));
             };
             for gap in &point.missing {
-                match gap.end <= point.log_start {
-                    true => add(
-                        gap,
-                        &format!(
-                            "are missing from the store or corrupt, so the partition begins at {}",
-                            point.log_start
-                        ),
-                    ),
-                    false => add(
-                        gap,
-                        "are missing from the store; consumers stop there until DeleteRecords skips them",
-                    ),
-                }
+                let what = if gap.start >= point.end() {
+                    "were uploaded, but are missing from the store".to_owned()
+                } else if gap.end <= point.log_start {
+                    format!(
+                        "are missing from the store or corrupt, so the partition begins at {}",
+                        point.log_start
+                    )
+                } else {
+                    "are missing from the store; consumers stop there until DeleteRecords skips them"
+                        .to_owned()
+                };
+                add(gap, &what);
             }
             point.skipped.iter().for_each(|offsets| {
                 add(offsets, "are left out, because one of their objects is missing or corrupt")
