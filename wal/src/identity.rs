@@ -75,8 +75,8 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// The file is corrupt.
-    #[error("{} is corrupt: {why}; restore it from a backup, or remove the data directory if its partitions \
-         have replicas on other nodes", path.display())]
+    #[error("{} is corrupt: {why}; restore it from a backup, or move the data directory aside if its \
+         partitions have replicas on other nodes", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

@@ -11,6 +11,7 @@ use rustix::fs::FlockOperation;
 #[derive(Debug)]
 pub struct DirectoryLock {
     _file: File,
+    _directory: File,
 }
 
 /// Why a data directory cannot be locked.
@@ -39,7 +40,8 @@ pub enum LockError {
 }
 
 impl DirectoryLock {
-    /// Creates the directory if it is missing and locks it with `flock` on its `.lock` file.
+    /// Creates the directory if it is missing and locks it with `flock`: on its `.lock` file, as every release
+    /// does, and on the directory itself, in case an operator removes that file.
     ///
     /// # Errors
     /// If another process holds the lock, or the directory is not writable.
@@ -63,11 +65,18 @@ impl DirectoryLock {
             }
             Err(error) => return Err(fail(error.into())),
         }
+        // Some network file systems cannot lock a directory, so other errors are ignored.
+        let opened = File::open(directory).map_err(fail)?;
+        if rustix::fs::flock(&opened, FlockOperation::NonBlockingLockExclusive)
+            == Err(rustix::io::Errno::WOULDBLOCK)
+        {
+            return Err(LockError::Held { directory: directory.to_path_buf(), holder: None });
+        }
         // The process id is stored only so that a process that fails to get the lock can name the holder. The
         // lock itself is the flock, so the id need not be durable.
         file.set_len(0).map_err(fail)?;
         writeln!(file, "{}", std::process::id()).map_err(fail)?;
-        Ok(Self { _file: file })
+        Ok(Self { _file: file, _directory: opened })
     }
 }
 
@@ -82,6 +91,8 @@ mod tests {
         let lock = DirectoryLock::acquire(&directory).unwrap();
         let error = DirectoryLock::acquire(&directory).unwrap_err();
         assert!(error.to_string().contains(&format!("process {}", std::process::id())), "{error}");
+        std::fs::remove_file(directory.join(".lock")).unwrap();
+        assert!(matches!(DirectoryLock::acquire(&directory), Err(LockError::Held { .. })));
         drop(lock);
         DirectoryLock::acquire(&directory).unwrap();
     }

@@ -22,6 +22,9 @@ use tracing_subscriber::EnvFilter;
 
 fn main() -> ExitCode {
     panics::abort_on_panic();
+    // A file size limit then causes an error that names the file, instead of ending the process silently.
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
     let cli = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let outcome = match cli.command.unwrap_or_else(|| Command::Start(Box::default())) {
         Command::Start(args) => start(&args),

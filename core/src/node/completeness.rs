@@ -59,11 +59,11 @@ pub(super) fn check_shard_count(
         return Ok(());
     }
     let why = format!(
-        "it says shards={}, but {} exists, so one of them is an older copy",
+        "it says shards={}, but {} exists; put the current file back, or move that directory elsewhere if it is a copy",
         identity.shards,
         next.display()
     );
-    Err(IdentityError::Damaged { path: identity_path(data_dir), why })
+    Err(IdentityError::Io { what: "use", path: identity_path(data_dir), source: io::Error::other(why) })
 }
 
 /// Marks the WALs that are incomplete, as far as that shows without the cluster metadata.

@@ -16,7 +16,7 @@ const EXTENSIONS: [&str; 6] = ["wal", "log", "raft", "sidx", "snapshot", "metada
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot read and write {}: {source}; nothing was changed. Give the node's files to user id {} (chown -R), check \
-     their mode, and check that their disk is mounted for writing",
+     their mode, and check that their disk, or that of a link's target, is mounted for writing",
     path.display(), rustix::process::geteuid().as_raw()
 )]
 pub struct Inaccessible {

@@ -39,7 +39,8 @@ pub enum WalLocationError {
     },
     /// The location contains the WAL of another node, or of a deleted data directory.
     #[error(
-        "this node has never run, but there is a write-ahead log in {}; give it a wal_dir of its own, or remove that log if no node needs it",
+        "this node has never run with this data directory, but there is a write-ahead log in {}; check that the \
+         disk of data_dir is mounted. If the node is new, give it a wal_dir of its own, or move that log aside",
         .0.display()
     )]
     Taken(PathBuf),

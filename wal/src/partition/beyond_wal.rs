@@ -89,7 +89,7 @@ fn belongs_to(
     let bytes =
         disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX).map_err(|error| FilesError::read(&path, error));
     match bytes.and_then(|bytes| RaftFile::decode(&path, bytes, |_| false)) {
-        Err(error) if error.is_corruption() => Ok(false),
+        Err(error) if error.is_corruption() => Ok(identity.check(disk, dir).is_ok()),
         file => Ok(file?.header.group == identity.group),
     }
 }

@@ -70,7 +70,8 @@ pub fn sweep_except(
     let known: BTreeSet<(String, String)> =
         known.iter().map(|identity| (identity.directory_name(), topic_id_text(identity.topic_id))).collect();
     let entries = disk.list_dir(data_dir).map_err(|error| FilesError::read(data_dir, error))?;
-    for entry in entries.iter().filter(|entry| entry.is_dir && !entry.name.ends_with(STRAY_SUFFIX)) {
+    let is_left_alone = |name: &str| name.ends_with(STRAY_SUFFIX) || name == "lost+found";
+    for entry in entries.iter().filter(|entry| entry.is_dir && !is_left_alone(&entry.name)) {
         let path = data_dir.join(&entry.name);
         if is_retired(&entry.name) {
             destroy::remove_directory(disk, &path, Reason::Retired)

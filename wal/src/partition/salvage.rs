@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use super::compact::finish_replacements;
 use super::error::FilesError;
+use super::jobs::unlink_all;
 use super::names::{METADATA_FILE, Part, file_name};
 use super::open::Listing;
 use super::open_segment::{Opener, sort_records};
@@ -22,6 +23,7 @@ use super::scan::Scan;
 use super::segment::SegmentSummary;
 use super::{FileLimits, FileStore, PartitionIdentity, PartitionLog};
 use crate::batch::BatchInfo;
+use crate::disk::destroy::Reason;
 use crate::disk::{self, Disk, OpenMode, replace_file};
 use crate::entry::{FlushPoint, LogEntry, LogStart};
 use crate::types::{KafkaOffset, RaftIndex};
@@ -115,6 +117,10 @@ impl PartitionLog {
             replace_file(disk, &path, identity.metadata_text().as_bytes())
                 .map_err(|error| FilesError::write(&path, "writing", error))?;
         }
+        // The index of the last segment may count entries that are lost. Startup rebuilds it.
+        let last = salvaged.segments.last().filter(|_| salvaged.damage.is_some());
+        let index = last.map(|(base, _)| dir.join(file_name(*base, Part::Index.extension())));
+        unlink_all(disk, index, Reason::NoRecords)?;
         for (base, _) in &salvaged.segments {
             for part in [Part::Log, Part::Raft] {
                 let path = dir.join(file_name(*base, part.extension()));
@@ -318,7 +324,11 @@ impl Walk<'_> {
                     shape.last_index, shape.next_offset
                 );
                 let error = FilesError::damaged(&path, file.good_bytes, what);
-                let kept = self.up_to_last_record(base, file)?;
+                // An older copy of the newest segment has every batch, and lacks only later elections.
+                let has_all_batches = active
+                    && shape.next_offset == offset
+                    && self.has_all_raft_records(file, &path, active)?;
+                let kept = if has_all_batches { Some(shape) } else { self.up_to_last_record(base, file)? };
                 self.ends_with(error, kept.map(|shape| (base, shape)))
             }
             // The newest segment has no seal and there is no checkpoint, so accept the end that the scan

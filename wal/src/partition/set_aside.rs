@@ -56,11 +56,12 @@ impl SetAside {
         entries.iter().filter_map(|entry| Self::parse(store.data_dir.join(&entry.name))).collect()
     }
 
-    /// Returns a job that frees the records below `copied`, which the successor must have received from its leader.
-    /// With `None`, the job removes the directory. Its result is `Unlinked`.
+    /// Returns a job that frees the records from `from` to `copied`, which the successor must have received from its
+    /// leader. With `None`, the job removes the directory, unless it has records below `from`. Its result is
+    /// `Unlinked`.
     #[must_use]
-    pub fn release(&self, copied: Option<KafkaOffset>) -> FileJob {
-        FileJob(Work::Release(ReleaseJob { dir: self.path.clone(), copied }))
+    pub fn release(&self, from: KafkaOffset, copied: Option<KafkaOffset>) -> FileJob {
+        FileJob(Work::Release(ReleaseJob { dir: self.path.clone(), from, copied }))
     }
 }
 
@@ -104,17 +105,28 @@ impl SetAsideJob {
 
 pub(super) struct ReleaseJob {
     dir: PathBuf,
+    from: KafkaOffset,
     copied: Option<KafkaOffset>,
 }
 
 impl ReleaseJob {
     pub(super) fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         let failed = |error| FilesError::write(&self.dir, "removing", error);
+        if !disk.exists(&self.dir).map_err(failed)? {
+            return Ok(());
+        }
+        let bases = Listing::read(disk, &self.dir)?.bases;
         let Some(copied) = self.copied else {
+            if bases.first().is_some_and(|first| *first < self.from) {
+                tracing::warn!(path = %self.dir.display(),
+                    "the files of a replaced replica are kept, because the other replicas lack the offsets below {}",
+                    self.from
+                );
+                return Ok(());
+            }
             return destroy::remove_directory(disk, &self.dir, Reason::Rebuilt).map(drop).map_err(failed);
         };
-        let bases = Listing::read(disk, &self.dir)?.bases;
-        let mut begun = bases.range(..=copied);
+        let mut begun = bases.range(self.from..).filter(|base| **base <= copied);
         let Some(&last) = begun.next_back() else { return Ok(()) };
         for base in begun {
             destroy::remove_file(disk, &log_path(&self.dir, *base), Reason::Rebuilt).map_err(failed)?;

@@ -255,6 +255,9 @@ pub fn recover(disk: &dyn Disk, config: &WalConfig) -> Result<Recovered, WalErro
             mark::path(config).display()
         ));
     }
+    if let Some(evidence) = crate::write_cache::find_loss(disk, &config.directory) {
+        recovered.mark_incomplete(evidence);
+    }
     Ok(recovered)
 }
 

@@ -6,6 +6,9 @@
 //! header   | magic [8] | CRC-32C of the rest u32 | version u32 | seed u32 | boot id [36] |
 //! record   | WAL frame header, with the peer id in place of the commit index | record batch | padding to a multiple of 8 bytes |
 //! ```
+//! The file `write-cache.used` holds the length of the cache as a u64, for as long as the cache may have records that
+//! the WAL lacks. It reveals a cache that was removed or truncated (core/docs/safety.md, rule 37).
+//!
 //! Invariants: the header and all blocks are durable before the first record is written, so writing a record
 //! through the mapping never needs disk space. Records are never synced. Their checksums are seeded with the
 //! file's random seed, so that the content of a batch cannot be mistaken for a record.
@@ -18,7 +21,7 @@ use zerocopy::little_endian::U32;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::disk::destroy::{self, Reason};
-use crate::disk::{Disk, OpenMode, WritableMapping, read_file, sync_parent};
+use crate::disk::{Disk, OpenMode, WritableMapping, read_file, replace_file, sync_parent};
 use crate::entry::{EntryKind, LogEntry};
 use crate::frame::{BLOCK, FRAME_HEADER, FrameHeader, FrameInfo, FrameKind};
 use crate::shard_wal::WalConfig;
@@ -76,7 +79,34 @@ pub fn remove_cache(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
 }
 
 pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    mark_unused(disk, path)?;
     if destroy::remove_file(disk, path, Reason::InWal)? { sync_parent(disk, path) } else { Ok(()) }
+}
+
+fn used_path(cache: &Path) -> PathBuf {
+    cache.with_file_name(format!("{}.used", cache.file_name().unwrap_or_default().display()))
+}
+
+/// ORDER: call this before a cache is removed or renamed.
+pub(super) fn mark_unused(disk: &dyn Disk, cache: &Path) -> io::Result<()> {
+    if destroy::remove_file(disk, &used_path(cache), Reason::NoRecords)? {
+        sync_parent(disk, cache)
+    } else {
+        Ok(())
+    }
+}
+
+/// Describes the loss, if the cache of a WAL directory was in use and is now missing or truncated.
+pub(crate) fn find_loss(disk: &dyn Disk, directory: &Path) -> Option<String> {
+    let cache = cache_path(directory);
+    let len = u64::from_le_bytes(read_file(disk, &used_path(&cache), 8).ok()?.try_into().ok()?);
+    (disk.file_len(&cache).unwrap_or(0) < len).then(|| {
+        format!(
+            "{} is missing or truncated, and may have held acknowledged records (to start without them, delete {})",
+            cache.display(),
+            used_path(&cache).display()
+        )
+    })
 }
 
 /// A blocking job that creates the file of a write cache.
@@ -98,7 +128,7 @@ impl CacheJob {
     /// # Errors
     /// If a disk operation fails. Nothing depends on the file yet, so the job may be retried.
     pub fn run(self, disk: &dyn Disk) -> io::Result<CacheFile> {
-        self.create(disk).inspect_err(|_| _ = destroy::remove_file(disk, &self.path, Reason::NoRecords))
+        self.create(disk).inspect_err(|_| _ = remove(disk, &self.path))
     }
 
     fn create(&self, disk: &dyn Disk) -> io::Result<CacheFile> {
@@ -115,6 +145,7 @@ impl CacheJob {
         // batches may be lost.
         file.fdatasync()?;
         sync_parent(disk, &self.path)?;
+        replace_file(disk, &used_path(&self.path), &(self.len as u64).to_le_bytes())?;
         let mapping = file.map_writable(self.len)?;
         Ok(CacheFile { mapping, ring_len: (self.len - BLOCK) as u64, seed: self.seed })
     }

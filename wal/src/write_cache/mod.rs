@@ -19,8 +19,8 @@ mod replay;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use dump::dump_cache;
-pub(crate) use file::VERSION as FILE_VERSION;
 pub use file::{CacheFile, CacheJob, cache_path, machine_boot_id, remove_cache};
+pub(crate) use file::{VERSION as FILE_VERSION, find_loss};
 pub use replay::{recover_with_cache, restore_cache};
 
 use self::file::Record;

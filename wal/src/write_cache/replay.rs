@@ -84,7 +84,8 @@ fn restore_file(
     if !is_needed {
         file::remove(disk, &path).map_err(WalError::io("removal", &path))?;
     } else if path != kept {
-        disk.rename(&path, &kept)
+        file::mark_unused(disk, &path)
+            .and_then(|()| disk.rename(&path, &kept))
             .and_then(|()| disk.sync_dir(&config.directory))
             .map_err(WalError::io("renaming", &path))?;
     }

@@ -2,15 +2,18 @@
 //!
 //! Invariant: they stay until the replacement is complete or the topic is deleted. If the disk cannot hold both
 //! copies, only those records are freed that the successor has received, which its leader has read and verified.
+//! Records that the successor lacks stay until a user's retention or DeleteRecords has passed them.
 
 use std::path::PathBuf;
 
+use chronik_wal::entry::EntryKind;
 use chronik_wal::partition::SetAside;
 use chronik_wal::types::KafkaOffset;
 use uuid::Uuid;
 
 use super::Storage;
 use crate::context::ShardContext;
+use crate::partition::Partition;
 use crate::{Job, JobOwner};
 
 struct Directory {
@@ -18,6 +21,21 @@ struct Directory {
     topic: Uuid,
     index: i32,
     freed_below: KafkaOffset,
+    /// The offset below which the successor lacks records that no user has deleted.
+    lacks_below: KafkaOffset,
+    /// Whether the replacement is complete, and a job has looked for such records.
+    is_checked: bool,
+}
+
+/// Returns the offset below which a replica lacks records although no committed entry has deleted them, because
+/// `log repair` has shortened the log of its leader.
+fn lacks_below(context: &ShardContext, partition: &Partition) -> KafkaOffset {
+    let start = partition.log_start.min(partition.files.start().base_offset);
+    let is_deleted = start >= partition.high_watermark
+        || context
+            .applied_entries(partition)
+            .any(|entry| entry.kind == EntryKind::LogStart && entry.payload_offset() >= Some(start));
+    if is_deleted { KafkaOffset(0) } else { start }
 }
 
 /// The directories that this shard will remove.
@@ -38,7 +56,7 @@ impl Storage {
                 self.keep_set_aside(partition.name.topic_id, partition.name.index, files.path);
             } else {
                 tracing::warn!(path = %files.path.display(),
-                    "the files of an earlier replica are kept; remove them if they are not needed"
+                    "the files of an earlier replica are kept, and may have records that the partition lacks"
                 );
             }
         }
@@ -54,7 +72,8 @@ impl Storage {
         tracing::info!(path = %path.display(),
             "the files of a replaced replica are kept until the new replica is in sync"
         );
-        self.set_aside.0.push(Directory { files, topic, index, freed_below: KafkaOffset(0) });
+        let (freed_below, lacks_below) = Default::default();
+        self.set_aside.0.push(Directory { files, topic, index, freed_below, lacks_below, is_checked: false });
     }
 
     /// Removes what is no longer needed. Called every second.
@@ -68,17 +87,23 @@ impl Storage {
             context.space.is_low() || context.spare_space() == 0 || context.memory.files_are_full;
         self.set_aside.0.retain_mut(|directory| {
             let view = context.snapshot.partition(&directory.topic, directory.index);
-            if view.is_none_or(|view| !view.is_reassigning()) {
-                context.start_job(JobOwner::SetAside, Job::File(directory.files.release(None)));
-                return false;
+            let successor = context.partitions.get(&directory.files.group);
+            if view.is_none() {
+                directory.lacks_below = KafkaOffset(0);
+            } else if let Some(successor) = successor {
+                directory.lacks_below = lacks_below(context, successor);
             }
-            let successor = context.partitions.get(&directory.files.group).filter(|_| needs_space);
-            if let Some(copied) = successor
-                .map(|partition| partition.high_watermark)
-                .filter(|copied| *copied > directory.freed_below)
-            {
+            let from = directory.lacks_below;
+            if view.is_none_or(|view| !view.is_reassigning()) {
+                if !std::mem::replace(&mut directory.is_checked, true) || from == KafkaOffset(0) {
+                    context.start_job(JobOwner::SetAside, Job::File(directory.files.release(from, None)));
+                }
+                return from > KafkaOffset(0);
+            }
+            let copied = successor.map(|partition| partition.high_watermark);
+            if let Some(copied) = copied.filter(|copied| needs_space && *copied > directory.freed_below) {
                 directory.freed_below = copied;
-                context.start_job(JobOwner::SetAside, Job::File(directory.files.release(Some(copied))));
+                context.start_job(JobOwner::SetAside, Job::File(directory.files.release(from, Some(copied))));
             }
             true
         });

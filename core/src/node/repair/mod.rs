@@ -232,6 +232,8 @@ impl<'a> Repair<'a> {
             (Some(found), _) if found.state.is_some() => found.clone(),
             // A node that was never started.
             (None, None) if identity.cluster_id.is_none() => return Ok(None),
+            // The files alone suffice, as long as the log has never been replaced by an image.
+            (None, Some(_)) if recovered.incomplete().is_some() => Default::default(),
             _ => {
                 return Err(RepairError::MetadataLost(
                     reason.unwrap_or_else(|| "it is not in the WAL".to_owned()),
@@ -241,7 +243,7 @@ impl<'a> Repair<'a> {
         let config = config.clone();
         let name = metadata_identity();
         let mut prefix = self.prefix(&config, &name, &found, reason, PeerId(0))?;
-        let lost = |why: String| RepairError::MetadataLost(why);
+        let (lost, has_state) = (RepairError::MetadataLost, found.state.is_some());
         if prefix.state.log_start.index != found.state.map_or(RaftIndex(0), |state| state.log_start.index) {
             return Err(lost("its beginning is missing".to_owned()));
         }
@@ -270,6 +272,12 @@ impl<'a> Repair<'a> {
             && identity.cluster_id.is_some()
         {
             return Err(lost("the cluster id is missing".to_owned()));
+        }
+        if !has_state {
+            let own = state.metadata_replicas().of_node(identity.node).map(|replica| replica.peer);
+            let peer = own.ok_or_else(|| lost("this node's registration is missing".to_owned()))?;
+            (prefix.state.peer, prefix.state.configuration) =
+                (peer, chronik_raft::sole_voter_configuration(peer));
         }
         for newer in completeness::newer_groups(&state, &self.wals) {
             prefix.damage.get_or_insert_with(|| {
@@ -353,7 +361,12 @@ impl<'a> Repair<'a> {
 
     /// If the Raft group is corrupt, adds it to the report and plans its repair.
     fn note(&mut self, shard: ShardId, name: PartitionIdentity, mut prefix: Prefix, has_replicas: bool) {
-        let Some(reason) = prefix.damage else { return };
+        let Some(mut reason) = prefix.damage else { return };
+        if has_replicas && prefix.raft_state.is_some() {
+            reason.push_str(
+                " (repair it only if no other replica has these offsets; otherwise just start the node)",
+            );
+        }
         let partition = name.directory_name();
         let start = prefix.tiered_start.unwrap_or(prefix.state.log_start.offset);
         self.report.damaged.push(Damage {

@@ -395,7 +395,7 @@ pub fn judge(
         Some(Some(registered)) if *registered != theirs.directory => {
             let text = format!(
                 "node {them} is registered with data directory {registered} but connected with {}: start it \
-                 on its own directory, or on an empty one to let it join again",
+                 on the registered directory, or on an empty one to let it join again",
                 theirs.directory
             );
             refuse(RefusalCode::Directory, text)

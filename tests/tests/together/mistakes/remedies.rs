@@ -8,9 +8,9 @@ use chronik_tests::lock;
 use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::process::eventually;
 use chronik_tests::program::run;
-use chronik_tests::records::read_all;
+use chronik_tests::records::{batch, read_all};
 use chronik_tests::store::{TIMEOUT, files_below};
-use chronik_tests::topics::{create, create_replicated};
+use chronik_tests::topics::{create, create_replicated, delete_records};
 use chronik_tests::transactions::{Writer, position};
 
 use super::site::{RECORDS, Site};
@@ -54,16 +54,16 @@ fn a_single_node_names_the_file_and_the_remedy_and_repairs_a_lost_wal() {
         assert_refused(&mut site, &[path.to_str().unwrap(), remedy]);
     }
     // Earlier releases wrote no marks, so only the partitions' files reveal the loss.
-    for is_older in [false, true] {
+    for (target, is_older) in [("wal/1", false), ("wal/1", true), ("wal/0", false), ("wal", false)] {
         site.reset();
         site.spawn();
         eventually("the files have all records", TIMEOUT, || site.on_disk("log").len() as i64 == 2 * RECORDS);
         site.stop();
-        ["wal-marks", "wal/1"].iter().for_each(|target| remove(&site.path(1, target)));
+        ["wal-marks", target].iter().for_each(|target| remove(&site.path(1, target)));
         if is_older {
             copy(&site.saved("older", 1).join("wal/1"), &site.path(1, "wal/1"));
         }
-        assert_refused(&mut site, &["wal/1 is missing, incomplete or older"]);
+        assert_refused(&mut site, &[target, "is missing, incomplete or older"]);
         assert!(repair(&site, 1).contains("offsets 0..14"));
         site.spawn();
         site.assert_all_served();
@@ -115,6 +115,47 @@ fn replicas_are_rebuilt_only_from_a_leader_and_lost_oldest_segments_are_repaired
     eventually("the rest is served", FORM_TIMEOUT, || site.served(0, start) == Some(RECORDS));
     assert_eq!(site.cluster.produce("t", 0, &["new"]).1, RECORDS);
     site.cluster.wait_in_sync("t", FORM_TIMEOUT);
+
+    // The repaired majority lacks the oldest records, so the files of the third replica are their last copy.
+    site.reset();
+    for id in [1, 2] {
+        remove(&site.path(id, "data/t-0/oldest.log"));
+        assert!(repair(&site, id).contains("only if no other replica has"));
+    }
+    remove(&site.path(3, "data/t-0/partition.metadata"));
+    site.spawn();
+    site.cluster.wait("the replica is rebuilt", FORM_TIMEOUT, |cluster| {
+        cluster.log(3).contains("because the other replicas lack the offsets below")
+    });
+    assert!(site.on_disk("log").contains(&(0, 0)) && is_set_aside(&site.cluster, 3));
+    let leader = site.cluster.leader("t", 0);
+    delete_records(&mut site.cluster.connect(leader), "t", RECORDS - 1);
+    site.cluster.wait("the files are removed", FORM_TIMEOUT, |cluster| !is_set_aside(cluster, 3));
+}
+
+#[test]
+fn a_node_does_not_start_without_the_write_cache_that_it_was_using() {
+    let _machine = lock::machine_shared();
+    let mut broker = Broker::start_with("cache", chronik_tests::broker::Options::default().shards(1));
+    create(&mut broker.connect(), "t", 1, &[("write.caching", "true")]);
+    let (cache, saved) = (broker.data_dir().join("wal/0/write-cache"), broker.data_dir().join("saved"));
+    let mut count = 0;
+    eventually("the cache is in use", TIMEOUT, || {
+        let was_used = cache.with_extension("used").exists();
+        count = broker.connect().produce("t", 0, batch(&["record"])).unwrap().base_offset + 1;
+        was_used
+    });
+    broker.kill();
+    copy(&cache, &saved);
+    for fault in [Fault::Truncated, Fault::Empty, Fault::Missing] {
+        fault.apply(&cache, &cache, &cache, 0);
+        broker.spawn();
+        let (_, output) = broker.wait_for_refusal(TIMEOUT);
+        assert!(output.contains("write-cache is missing or truncated"), "{output}");
+    }
+    copy(&saved, &cache);
+    broker.restart();
+    assert_eq!(read_all(&mut broker.connect(), "t", 0).unwrap().len() as i64, count);
 }
 
 #[test]

@@ -53,6 +53,15 @@ fn valid_files_are_kept_whole() {
 }
 
 #[test]
+fn an_older_copy_that_lacks_only_elections_keeps_every_batch() {
+    let (disk, _, entries, point) = filled();
+    let later = FlushPoint { index: point.index.next().next(), ..point };
+    let salvaged = salvage(&disk, SalvageTo::Checkpoint(later));
+    assert!(salvaged.damage.is_some());
+    assert_eq!(opened(disk.crash(Survival::All), &salvaged), entries);
+}
+
+#[test]
 fn any_flipped_bit_leaves_a_run_of_the_original_entries() {
     let (disk, dir, entries, point) = filled();
     let mut shorter = 0;

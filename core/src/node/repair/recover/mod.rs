@@ -20,7 +20,7 @@ use chronik_raft::sole_voter_configuration;
 use chronik_wal::disk::Disk;
 use chronik_wal::entry::LogStart;
 use chronik_wal::identity::Identity;
-use chronik_wal::partition::{PartitionIdentity, PartitionLog};
+use chronik_wal::partition::{PartitionIdentity, PartitionLog, SetAside};
 use chronik_wal::reshard::{RepairedGroup, finish_switch, mend};
 use chronik_wal::shard_wal::{WalConfig, WalError};
 use chronik_wal::types::{NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
@@ -128,6 +128,7 @@ impl Recovery<'_> {
     fn partitions(&mut self, mut state: MetadataState) -> Result<MetadataState, RepairError> {
         let node = self.identity.node;
         let snapshot = self.repair.checked_snapshot(&self.identity, &state)?;
+        let set_aside = SetAside::list(self.repair.disk, &self.repair.store);
         for topic in snapshot.topics.values() {
             for (partition, index) in topic.partitions.iter().zip(0..) {
                 let group = partition.group;
@@ -136,6 +137,13 @@ impl Recovery<'_> {
                     self.survey.elsewhere.push(name.directory_name());
                     continue;
                 };
+                for files in set_aside.iter().filter(|files| files.group == group) {
+                    let reason = format!(
+                        "it was being rebuilt; its earlier files stay in {}, where `log dump --records` reads them",
+                        files.path.display()
+                    );
+                    self.survey.damaged.push((name.directory_name(), reason));
+                }
                 let fresh = Replica { node, peer: state.next_ids().1 };
                 let prefix = self.repair.partition_prefix(
                     shard_of(group, self.identity.shards),
