@@ -80,6 +80,9 @@ struct Image {
     security: Option<ImageSecurity>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     store: Option<StoreImage>,
+    /// Earlier releases ignore this field, so it needs no version of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    store_generation: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     mirrors: Vec<MirrorChange>,
     last_group: u64,
@@ -153,6 +156,7 @@ pub fn encode(state: &MetadataState) -> Vec<u8> {
         features: (*state.features).clone(),
         security: (!state.security.is_unused()).then(|| image_security(&state.security)),
         store: state.store.to_image(),
+        store_generation: Some(state.store_generation).filter(|generation| *generation > 0),
         mirrors: state.mirrors.to_changes(),
         last_group: state.last_group,
         last_peer: state.last_peer,
@@ -208,6 +212,7 @@ pub fn decode(bytes: &[u8]) -> Result<MetadataState, ImageError> {
         features: Arc::new(image.features),
         security: Arc::new(image.security.map(read_security).unwrap_or_default()),
         store: image.store.map(StoreState::from).unwrap_or_default(),
+        store_generation: image.store_generation.unwrap_or(0),
         last_group: image.last_group,
         last_peer: image.last_peer,
         next_producer_id: image.next_producer_id,

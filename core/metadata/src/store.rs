@@ -116,7 +116,7 @@ pub enum StoreChange {
         /// Its state.
         topic: RestoredTopic,
     },
-    /// Records the first deletion of a deleted topic's objects.
+    /// Records the first deletion of a deleted topic's objects, or a [generation](Self::generation_began).
     Swept {
         /// The topic.
         #[serde(with = "uuid_text")]
@@ -130,6 +130,23 @@ pub enum StoreChange {
         #[serde(with = "uuid_text")]
         id: Uuid,
     },
+}
+
+impl StoreChange {
+    /// Returns the change that records a new generation of the store. It is a sweep of the nil id, which no topic has,
+    /// so that nodes of earlier releases read it without effect.
+    #[must_use]
+    pub fn generation_began(generation: u64) -> Self {
+        Self::Swept { id: Uuid::nil(), at_ms: generation.cast_signed() }
+    }
+
+    /// Returns the generation that this change records, or 0.
+    pub(crate) fn generation(&self) -> u64 {
+        match self {
+            Self::Swept { id, at_ms } if id.is_nil() => at_ms.cast_unsigned(),
+            _ => 0,
+        }
+    }
 }
 
 /// The restored topics and the tombstones, by topic id.

@@ -263,6 +263,9 @@ impl Shard {
         if self.context.limits.tiering.is_none() {
             return false;
         }
+        if let Some(controller) = &self.controller {
+            self.context.remote.ownership.recorded = controller.store_generation();
+        }
         for group in self.tiering.run(&mut self.context) {
             self.storage.delete_closed_segments(&mut self.context, group);
         }

@@ -144,9 +144,11 @@ impl ShardTask {
         } = self;
         let (seed, first_snapshot) = (start.seed.clone(), start.snapshot.clone());
         let config = &first_snapshot.config;
+        // The mark of a corrupt WAL stays as it is, so that the operator can put an intact copy back.
+        let marked = start.recovered.damage.is_empty().then_some(&seed.wal);
         let shard = Rc::new(RefCell::new(start.open(&*disk).map_err(text)?));
         let opening_write = shard.borrow().durable_wal_write();
-        mark_wal(&*disk, &seed.wal, opening_write);
+        marked.iter().for_each(|wal| mark_wal(&*disk, wal, opening_write));
         let mailbox = mail.bind().map_err(text)?;
         let sockets = sockets.bind().map_err(text)?;
         let name = format!("helper-{}", seed.shard);
@@ -218,8 +220,8 @@ impl ShardTask {
         pump.store = store.map(|store| (store, own.clone()));
         pump.run().await;
         // The last write only closes the WAL, so losing it loses nothing.
-        let last_with_data = WalWriteNumber(shard.borrow().durable_wal_write().0 - 1);
-        mark_wal(&*disk, &seed.wal, last_with_data.max(opening_write));
+        let last_with_data = WalWriteNumber(shard.borrow().durable_wal_write().0.saturating_sub(1));
+        marked.iter().for_each(|wal| mark_wal(&*disk, wal, last_with_data.max(opening_write)));
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ pub struct NodeDisk {
     pub inner: SimDisk,
     /// The planted bug.
     pub planted: Option<Planted>,
-    /// A directory whose files the node may not open.
+    /// A directory whose files the node may not write.
     pub denied: Option<PathBuf>,
     /// The batches that were destroyed since the last check.
     pub destroyed: Destroyed,
@@ -42,7 +42,7 @@ impl NodeDisk {
 
 impl Disk for NodeDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        if self.denied.as_ref().is_some_and(|denied| path.starts_with(denied)) {
+        if mode != OpenMode::Read && self.denied.as_ref().is_some_and(|denied| path.starts_with(denied)) {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let inner = self.inner.open(path, mode)?;

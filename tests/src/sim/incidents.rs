@@ -32,7 +32,7 @@ pub enum Incident {
     /// A node starts from an older copy of its disk. It must either catch up, or exit and refuse to start
     /// until its disk is replaced.
     Restore,
-    /// No node may open the files of one partition, until the operator undoes that.
+    /// No node may write the files of one partition, until the operator undoes that.
     Denied,
     /// Every node lacks the oldest segment of one partition, until the operator puts it back.
     SegmentMissing,

@@ -128,7 +128,7 @@ pub struct Node {
     pub delay_us_max: u64,
     /// No WAL write completes before this time.
     pub stalled_until_us: u64,
-    /// A directory whose files the node may not open.
+    /// A directory whose files the node may not write.
     pub denied: Option<PathBuf>,
     /// The batches that the node has destroyed since the last check.
     pub destroyed: Destroyed,

@@ -197,6 +197,7 @@ pub struct MetadataState {
     pub(super) features: Arc<BTreeMap<String, i16>>,
     pub(super) security: Arc<SecurityState>,
     pub(super) store: StoreState,
+    pub(super) store_generation: u64,
     pub(super) mirrors: MirrorState,
     /// The highest ids used so far.
     pub(super) last_group: u64,
@@ -366,6 +367,12 @@ impl MetadataState {
         self.feature_level(SECURITY) >= SECURITY_USED
     }
 
+    /// Returns the newest generation that this cluster has begun in its object store, or 0.
+    #[must_use]
+    pub fn store_generation(&self) -> u64 {
+        self.store_generation
+    }
+
     /// Returns the restored topics and the tombstones of tiered storage.
     #[must_use]
     pub fn store(&self) -> &StoreState {
@@ -479,6 +486,7 @@ impl MetadataState {
             }
             Command::ChangeStore { change } => {
                 self.store.apply(change);
+                self.store_generation = self.store_generation.max(change.generation());
                 Ok(Change::StoreChanged)
             }
             Command::ChangeMirrors { change } => {

@@ -18,6 +18,11 @@ impl ControllerHost {
         self.submit_own(context, |controller| controller.plan_tiering(1));
     }
 
+    /// Returns the newest generation of the store that the metadata has recorded.
+    pub(crate) fn store_generation(&self) -> u64 {
+        self.state.store_generation()
+    }
+
     /// Records that the identity object is in the store, if it is, and the sweeps of deleted topics.
     pub(crate) fn store_progressed(
         &mut self,

@@ -42,6 +42,8 @@ pub(crate) struct Deletion {
 pub(crate) struct Ownership {
     /// The cluster's generation, or 0 if it has none yet.
     pub(crate) generation: u64,
+    /// The newest generation in the metadata; known only on shard 0.
+    pub(crate) recorded: u64,
     /// Whether the store is known to belong to another cluster, or is read-only.
     pub(crate) is_lost: bool,
     /// The Unix time in milliseconds at which the cluster was found to be an older copy.

@@ -47,6 +47,8 @@ pub(super) struct Claimant {
     pub(super) startup_index: RaftIndex,
     /// The newest generation that this process has owned, or 0.
     pub(super) generation: u64,
+    /// The newest generation in the metadata, or 0.
+    pub(super) recorded: u64,
     pub(super) wall_ms: i64,
 }
 
@@ -96,18 +98,19 @@ impl Claim {
         let mut unknown = self.members.clone();
         unknown.retain(|process| !cluster.registered.contains(process) && !cluster.former.contains(process));
         let has_owned = cluster.generation > 0;
+        let newest = self.generation.max(cluster.generation).max(cluster.recorded);
         // An older claim than the known one comes from a delayed write, or the object was lost.
         if has_owned && !unknown.is_empty() && self.generation >= cluster.generation {
             next.evicted = unknown;
         } else if has_owned || self.belongs_to(cluster) {
-            return Some(Self { generation: self.generation.max(cluster.generation), ..next });
+            return Some(Self { generation: newest, ..next });
         } else if !self.members.is_empty() {
             next.restarted_ms = Some(cluster.wall_ms);
             if self.metadata_index > cluster.startup_index {
                 next.rolled_back_ms = Some(cluster.wall_ms);
             }
         }
-        Some(Self { generation: History::next_generation(self.generation, cluster.wall_ms), ..next })
+        Some(Self { generation: History::next_generation(newest, cluster.wall_ms), ..next })
     }
 }
 
@@ -125,6 +128,7 @@ mod tests {
             metadata_index,
             startup_index,
             generation,
+            recorded: generation,
             wall_ms: 7,
         }
     }
@@ -148,6 +152,13 @@ mod tests {
             assert_eq!((restarted.restarted_ms, restarted.rolled_back_ms), (Some(7), rolled_back_ms));
             assert_eq!(Claim::decode(&restarted.encode()), Ok(restarted));
         }
+    }
+
+    #[test]
+    fn a_generation_is_above_the_last_even_without_the_object_and_with_an_earlier_clock() {
+        let recorded = History::next_generation(0, 1 << 41);
+        let claim = Claim::default().renewed(&Claimant { recorded, ..cluster(&[1], 5, 0) }).unwrap();
+        assert!(claim.generation > recorded);
     }
 
     #[test]

@@ -75,6 +75,9 @@ pub(super) struct Identity {
     pub(super) refused: Vec<Deletion>,
     /// The claim that the running check has read or written.
     claim: Claim,
+    /// The generation that the controller must propose, and the time until which `claim` waits for its commit.
+    pub(super) to_record: Option<u64>,
+    recording_until_ms: Option<u64>,
     foreign_since_ms: Option<u64>,
     /// The incarnation ids that are no longer registered, oldest first.
     former: Vec<u128>,
@@ -120,6 +123,16 @@ impl Identity {
                 .for_each(|one| drop(context.send_deletion(one)));
         }
         if self.is_checking || context.snapshot.tiering_level == 0 {
+            return;
+        }
+        if let Some(until_ms) = self.recording_until_ms.take() {
+            if self.claim.generation <= context.remote.ownership.recorded && is_controller(context) {
+                self.send(context, Step::WriteClaim);
+            } else if context.now.mono_ms < until_ms {
+                self.recording_until_ms = Some(until_ms);
+            } else {
+                self.retry(context, 0);
+            }
             return;
         }
         self.follow_metadata(context);
@@ -232,6 +245,7 @@ impl Identity {
             metadata_index: context.snapshot.index,
             startup_index: self.previous.1,
             generation: context.remote.ownership.generation,
+            recorded: context.remote.ownership.recorded,
             wall_ms: context.now.wall_ms,
         };
         // There is no claim while the controller runs an older release.
@@ -247,8 +261,10 @@ impl Identity {
             Some(_) if is_unsure && foreign_ms < REGISTRATION_MS => self.retry(context, RETRY_MS),
             Some(claim) if is_controller(context) && claim != self.claim => {
                 self.is_owner &= is_own;
-                self.claim = claim;
-                self.send(context, Step::WriteClaim);
+                // ORDER: the metadata has a generation before it is used. A later one is then higher even if the
+                // claim is lost and the clock has gone back; otherwise a restore would take it for abandoned.
+                self.to_record = Some(claim.generation).filter(|generation| *generation > cluster.recorded);
+                (self.claim, self.recording_until_ms) = (claim, Some(now_ms + REFRESH_MS));
             }
             Some(_) if is_own || self.claim.belongs_to(&cluster) => self.claim_holds(context),
             Some(_) if foreign_ms > FOREIGN_MS => self.refuse(context, OTHER_OWNER, REFRESH_MS),

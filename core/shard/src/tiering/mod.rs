@@ -148,7 +148,8 @@ impl Tiering {
     /// identity object, and the progress with deleted topics.
     pub(super) fn take_progress(&mut self, context: &ShardContext) -> Option<(bool, Vec<StoreChange>)> {
         let is_identified = self.identity.is_written && context.snapshot.tiering_level < TIERING_IDENTIFIED;
-        let changes = std::mem::take(&mut self.deleted.changes);
+        let mut changes = std::mem::take(&mut self.deleted.changes);
+        changes.extend(self.identity.to_record.take().map(StoreChange::generation_began));
         (is_identified || !changes.is_empty()).then_some((is_identified, changes))
     }
 

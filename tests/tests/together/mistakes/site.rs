@@ -13,7 +13,7 @@ use chronik_tests::store::files_below;
 use chronik_tests::topics::create_replicated;
 use chronik_tests::wire::Connection;
 
-use super::table::{copy, resolve};
+use super::table::{copy, head, resolve};
 
 /// Number of records in each of the two partitions of `t`. The last two are normally only in the WAL.
 pub(super) const RECORDS: i64 = 14;
@@ -106,14 +106,13 @@ impl Site {
     pub(super) fn on_disk(&self, extension: &str) -> BTreeSet<(i32, i64)> {
         let files = self.cluster.ids().into_iter().flat_map(|id| files_below(&self.cluster.data_dir(id)));
         let mut found = BTreeSet::new();
-        for bytes in
-            files.filter(|path| path.extension().is_some_and(|own| own == extension)).flat_map(std::fs::read)
+        for bytes in files
+            .filter(|path| path.extension().is_some_and(|own| own == extension))
+            .flat_map(|path| head(&path))
         {
-            // No WAL segment is written further.
-            let written = &bytes[..bytes.len().min(1 << 20)];
             let all = (0..2).flat_map(|partition| (0..RECORDS).map(move |offset| (partition, offset)));
             found.extend(all.filter(|(partition, offset)| {
-                find_bytes(written, label(*partition, *offset).as_bytes()).is_some()
+                find_bytes(&bytes, label(*partition, *offset).as_bytes()).is_some()
             }));
         }
         found

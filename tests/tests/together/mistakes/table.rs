@@ -1,7 +1,8 @@
 //! The table of mistakes: each kind of file and directory, and each thing that can be wrong with it.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -75,7 +76,7 @@ pub(super) fn resolve(data_dir: &Path, target: &str) -> PathBuf {
     if target.ends_with(".wal") {
         // Slots are reused, and a prepared one has no write of its own sequence number.
         let sequence = |file: &PathBuf| {
-            let bytes = fs::read(file).unwrap();
+            let bytes = head(file).unwrap();
             let own = u64::from_le_bytes(bytes.get(16..24)?.try_into().ok()?);
             chronik_wal::frame::TurnHeader::claimed_sequence(bytes.get(4096..)?)
                 .filter(|claimed| claimed.0 == own)
@@ -85,6 +86,12 @@ pub(super) fn resolve(data_dir: &Path, target: &str) -> PathBuf {
     }
     assert!(!files.is_empty(), "there is no {}", path.display());
     files.swap_remove((files.len() - 1) * rank / 2)
+}
+
+/// Reads a file, except the part of a WAL segment that no test writes.
+pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(256 << 10).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 pub(super) fn remove(path: &Path) {
@@ -116,22 +123,22 @@ impl Fault {
                 files_below(path).iter().for_each(|file| self.apply(file, older, other, seed))
             }
             _ => {
-                let mut bytes = fs::read(path).unwrap();
+                let (mut bytes, file) =
+                    (head(path).unwrap(), fs::File::options().write(true).open(path).unwrap());
+                // Most of a WAL segment has never been written.
+                let written: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
                 match self {
-                    Self::Truncated => bytes.truncate(bytes.len() / 2),
-                    Self::FlippedBit => {
-                        // Most of a WAL segment has never been written.
-                        let written: Vec<usize> =
-                            (0..bytes.len().min(256 << 10)).filter(|at| bytes[*at] != 0).collect();
-                        written
-                            .get(seed as usize % written.len().max(1))
-                            .into_iter()
-                            .for_each(|at| bytes[*at] ^= 1);
+                    Self::Truncated => {
+                        return file.set_len(written.last().map_or(0, |at| *at as u64 / 2)).unwrap();
                     }
+                    Self::FlippedBit => written
+                        .get(seed as usize % written.len().max(1))
+                        .iter()
+                        .for_each(|at| bytes[**at] ^= 1),
                     Self::NewerFormat => raise_version(path, &mut bytes),
-                    _ => bytes.clear(),
+                    _ => return file.set_len(0).unwrap(),
                 }
-                fs::write(path, bytes).unwrap();
+                file.write_all_at(&bytes, 0).unwrap();
             }
         }
     }
