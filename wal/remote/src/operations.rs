@@ -215,6 +215,9 @@ impl Client {
         };
         let text =
             self.secrets.iter().fold(without_xml(&text), |text, secret| text.replace(secret, "[hidden]"));
+        // The rest of a certificate's error is a chain of the libraries' type names.
+        let text =
+            text.split(": invalid peer certificate").next().filter(|_| !summary.is_empty()).unwrap_or(&text);
         StoreError::Failed(
             summary.chars().chain(text.chars().filter(|c| !c.is_control())).take(MESSAGE_CHARS_MAX).collect(),
         )

@@ -16,7 +16,7 @@ use super::error::FilesError;
 use super::index::{IndexEntry, IndexReader};
 use super::jobs::{FileJob, Work};
 use super::names::{Part, SegmentFiles};
-use super::raft_log_file::NonBatchEntry;
+use super::raft_log_file::{COMPACTED, NonBatchEntry};
 use super::segment::{NO_TIMESTAMP, Segment, SegmentSummary};
 use super::view::LogView;
 use super::walk::EntryWalk;
@@ -132,10 +132,12 @@ impl SegmentView {
                 Err(error) => return Err(error),
             };
             let end = cursor.position + info.size_bytes as u64;
-            // The checksum does not cover the base offset, so a gap before this batch is accepted only if the
-            // following data is consistent with it.
+            // The checksum does not cover the base offset, so a gap before this batch is accepted only in a
+            // compacted log, and only if the following data is consistent with it.
             let gap = info.base_offset.0 - cursor.offset.0;
-            let misplaced = gap > 0 && !log.goes_on(end, info.next_offset(), self.shape.next_offset);
+            let misplaced = gap > 0
+                && (self.shape.head.version < COMPACTED
+                    || !log.goes_on(end, info.next_offset(), self.shape.next_offset));
             let batch_end = if misplaced { info.next_offset().plus(-gap) } else { info.next_offset() };
             if batch_end > from {
                 if batch_end > up_to {

@@ -32,10 +32,10 @@ impl Scan<'_> {
     /// Scans to the end of the view, and then over the non-batch entries after its last batch.
     pub(super) fn run(&mut self) -> Result<(), FilesError> {
         while self.shape.log_bytes < self.log.end() {
-            self.pass_others();
+            self.pass_others()?;
             self.batch()?;
         }
-        self.pass_others();
+        self.pass_others()?;
         match self.others.first() {
             None => Ok(()),
             Some(other) => {
@@ -46,16 +46,22 @@ impl Scan<'_> {
         }
     }
 
-    fn pass_others(&mut self) {
+    fn pass_others(&mut self) -> Result<(), FilesError> {
         while let Some((other, rest)) = self.others.split_first() {
             if other.entry.index != self.shape.last_index.next() {
-                return;
+                break;
+            }
+            if other.entry.base_offset < self.shape.next_offset {
+                let (found, written) = (self.shape.next_offset, other.entry.base_offset);
+                let what = format!("the batches end at offset {found}, but were written up to {written}");
+                return Err(self.log.damaged(self.shape.log_bytes, what));
             }
             self.others = rest;
             self.shape.other_count += 1;
             self.is_after_empty = other.entry.kind == EntryKind::Empty;
             self.advance(other.entry.term, other.entry.base_offset, 1);
         }
+        Ok(())
     }
 
     fn batch(&mut self) -> Result<(), FilesError> {

@@ -14,7 +14,7 @@ use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use self::site::{RECORDS, Site};
-use self::table::{FAULTS, Fault, TARGETS, copy, resolve};
+use self::table::{FAULTS, Fault, TARGETS, copy, head, resolve};
 
 /// Time for which nodes run with a mistake that keeps records from being served. A replica is replaced sooner.
 const OBSERVATION: Duration = Duration::from_secs(4);
@@ -51,6 +51,7 @@ fn run(site: &mut Site, others: &[std::path::PathBuf], case: Case) {
         let older = if same.exists() { same } else { resolve(&site.saved("older", *id), target) };
         fault.apply(path, &older, &resolve(&others[*id as usize - 1], target), seed);
     }
+    let mistaken: Vec<_> = paths.iter().map(|(_, path, _)| head(path).ok()).collect();
     // Older records in the WAL are leftovers in recycled segments.
     let mut before = site.on_disk("log");
     before.extend(site.on_disk("wal").into_iter().filter(|(_, offset)| *offset >= RECORDS - 2));
@@ -68,12 +69,13 @@ fn run(site: &mut Site, others: &[std::path::PathBuf], case: Case) {
     let after = &site.on_disk("log") | &site.on_disk("wal");
     assert!(before.is_subset(&after), "the last copies of {:?} were destroyed", &before - &after);
 
-    for (id, path, log_bytes) in paths {
+    for ((id, path, log_bytes), mistaken) in paths.into_iter().zip(mistaken) {
         // A node that did not need a file may have written a new one, and replacing that would be a second mistake.
         let log = site.cluster.log(id).split_off(log_bytes);
         let was_not_needed =
             ends == [Some(RECORDS); 2] || (target.ends_with(".wal") && !log.contains("corrupt"));
-        if !running.contains(&id) || !was_not_needed {
+        let is_unchanged = mistaken.is_some() && head(&path).ok() == mistaken;
+        if !running.contains(&id) || !was_not_needed || is_unchanged {
             copy(&resolve(&site.saved("original", id), target), &path);
         }
     }

@@ -155,6 +155,26 @@ fn batch_with_a_corrupt_base_offset_is_never_returned() {
 }
 
 #[test]
+fn valid_batches_of_later_offsets_in_place_of_a_segment_are_never_returned() {
+    for is_active in [true, false] {
+        let disk = Arc::new(SimDisk::new(1));
+        let (mut rig, mut maker) = (Rig::at(disk.clone(), store()), Maker::new());
+        let mut entries = vec![maker.election(), maker.batch(1, 500), maker.batch(1, 500), maker.election()];
+        rig.policy.segment_bytes = batch_bytes(&entries).len() as u64;
+        entries.extend((!is_active).then(|| maker.batch(1, 500)));
+        rig.append(&entries);
+        let point = rig.sync();
+        let later = [1, 2].map(|base| batch(base, 1, 1, 0, 500)).concat();
+        disk.plant(&paths(&disk, &rig.dir(), "log")[0], later);
+        let read = rig.try_reopen(Some(point), LogStart::default()).and_then(|opened| {
+            rig.log = opened.log;
+            rig.try_read(0, 1 << 20, true).unwrap()
+        });
+        assert!(matches!(read, Err(FilesError::Damaged { .. })), "{is_active}: {read:?}");
+    }
+}
+
+#[test]
 fn read_returns_the_batches_before_the_corruption() {
     let (disk, dir, entries, point) = filled();
     let first: Vec<&LogEntry> =
