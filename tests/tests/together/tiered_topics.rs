@@ -22,8 +22,8 @@ use crate::tiered_restore::refusal;
 
 const INVALID_CONFIG: i16 = 40;
 
-/// The commit that introduced the formats of tiered storage.
-const COMMIT: &str = "54d569d";
+/// The commits of the fixtures: the first with tiered storage, a release, and the first with an owner and WAL marks.
+const COMMITS: [&str; 3] = ["54d569d", "3784bcd", "ae1bbcf"];
 
 pub(super) fn with_store(options: Options, url: &Path) -> Options {
     quick_flags(url.to_str().unwrap()).iter().fold(options, |options, flag| options.argument(flag))
@@ -295,14 +295,18 @@ fn on_demand_writes_the_fixture() {
     command(&broker, "group reset readers --topic t --to 4");
     wait_until_remote(&mut connection, "t", 0);
     std::thread::sleep(Duration::from_secs(6));
-    stored::keep(COMMIT, broker);
+    stored::keep(COMMITS[COMMITS.len() - 1], broker);
 }
 
 #[test]
 fn a_directory_and_a_store_of_an_earlier_version_are_read_and_restored() {
     let _machine = lock::machine_shared();
+    COMMITS.into_iter().for_each(read_and_restore);
+}
+
+fn read_and_restore(commit: &str) {
     let directory = paths::scratch("stored-tiered");
-    let stored = stored::unpack(COMMIT, directory.path());
+    let stored = stored::unpack(commit, directory.path());
     let bucket = stored.join("bucket");
     for data_dir in [&stored, &directory.path().join("new")] {
         let mut broker = stored_broker(data_dir, &bucket);
