@@ -152,7 +152,7 @@ fn outages_lose_batches_that_were_acknowledged_early() {
 }
 
 /// Seeds known to have covered all feature-fault pairs. They are tried first to keep the suite fast.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1158, 1266, 1153, 1017, 1003, 1031, 1004, 1271];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1158, 1266, 1153, 1017, 1003, 1031, 1004, 1271, 10, 58, 124, 305];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "prints the seeds for SEEDS_WITH_ALL_PAIRS")]
@@ -409,7 +409,7 @@ fn planted_bugs_of_mistakes_are_found() {
         (Bug::UnopenedReplicaDeleted, Incident::Denied, 1),
         (Bug::UnopenedReplicaDeleted, Incident::SegmentMissing, 1),
         (Bug::MissingWalIsEmpty, Incident::WalMissing, 0),
-        (Bug::DeletesWithoutOwnership, Incident::TakeOver, 0),
+        (Bug::DeletesWithoutOwnership, Incident::TakeOver, 1),
         (Bug::AbandonedHistoryRestored, Incident::AbandonedHistory, 0),
     ];
     for (bug, incident, first) in bugs {
@@ -431,12 +431,12 @@ fn planted_bugs_of_write_caching_are_found() {
         (Bug::CachedInOldTerm, 2),
         (Bug::EarlyAfterChange, 1),
         (Bug::AcknowledgedBeforeCached, 19),
-        (Bug::CachedBehindGap, 54),
+        (Bug::CachedBehindGap, 79),
         (Bug::CacheOverwritten, 81),
         (Bug::StaleCacheReplayed, 2),
         (Bug::TransactionAcknowledgedEarly, 1),
-        (Bug::LatestBehindAcknowledged, 5),
-        (Bug::CacheWindowUnbounded, 29),
+        (Bug::LatestBehindAcknowledged, 12),
+        (Bug::CacheWindowUnbounded, 44),
     ];
     let find = |(bug, first): (Bug, u64)| {
         // This bug is detected by the model, which knows the latest offset that a client may expect. The
