@@ -216,7 +216,13 @@ fn the_variables_of_s3_reach_the_requests() {
     for (request, parts) in [
         (
             StoreRequest::Put("a".into(), Vec::new()),
-            &["/eu-north-1/s3/", "encryption: aws:kms", "key-id: the-key", "x-amz-checksum-sha256: "][..],
+            &[
+                "/eu-north-1/s3/",
+                "encryption: aws:kms",
+                "key-id: the-key",
+                "x-amz-checksum-sha256: ",
+                "sdk-checksum-algorithm: SHA256",
+            ][..],
         ),
         (StoreRequest::Delete("a".into()), &["DELETE /test/a "]),
     ] {

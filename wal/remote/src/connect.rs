@@ -14,7 +14,7 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{Certificate, ClientOptions, HeaderMap, HeaderValue, ObjectStore, RetryConfig};
 
 use crate::bounded::BoundedConnector;
 use crate::keys::{ENDPOINT, Keys, REGION, S3_OPTIONS, VIRTUAL_HOSTED};
@@ -54,7 +54,7 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
         .map(check_endpoint)
         .transpose()
         .map_err(|why| format!("the endpoint (store.endpoint or AWS_ENDPOINT_URL) {why}"))?;
-    let build = |uses_system_certificates| {
+    let build = |uses_system_certificates, checksum| {
         let target = Target {
             settings,
             endpoint,
@@ -62,6 +62,7 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
             keys: &keys,
             uses_role: *credentials == Credentials::Instance,
             uses_system_certificates,
+            checksum,
         };
         match cloud {
             Cloud::S3 => target.s3(),
@@ -70,12 +71,21 @@ pub(crate) fn connect(settings: &StoreSettings) -> Result<Client, String> {
         }
     };
     // The HTTP client cannot be built on a system without CA certificates, even if it needs none of them.
-    let store = build(true).or_else(|_| {
-        let store = build(false)?;
-        let needs_none = settings.ca_file.is_some() || endpoint.is_some_and(|url| url.starts_with("http://"));
-        needs_none.then_some(store).ok_or_else(|| NO_CERTIFICATES.to_owned())
-    });
-    Ok(Client::new(store?, Path::from(prefix.as_str()), None, keys.secrets()))
+    let open = |checksum| {
+        build(true, checksum).or_else(|_| {
+            let store = build(false, checksum)?;
+            let needs_none =
+                settings.ca_file.is_some() || endpoint.is_some_and(|url| url.starts_with("http://"));
+            needs_none.then_some(store).ok_or_else(|| NO_CERTIFICATES.to_owned())
+        })
+    };
+    let mut client = Client::new(open(None)?, Path::from(prefix.as_str()), None, keys.secrets());
+    // Object Lock wants an upload to name its checksum algorithm. The library can add a header only to all requests,
+    // so uploads get a client of their own.
+    if let (Cloud::S3, Some(checksum)) = (cloud, keys.get("AWS_CHECKSUM_ALGORITHM")) {
+        client.uploads = open(Some(checksum))?;
+    }
+    Ok(client)
 }
 
 struct Target<'a> {
@@ -85,6 +95,8 @@ struct Target<'a> {
     uses_role: bool,
     endpoint: Option<&'a str>,
     uses_system_certificates: bool,
+    /// The checksum algorithm that every request names.
+    checksum: Option<&'a str>,
 }
 
 /// The callers repeat failed requests themselves.
@@ -118,11 +130,18 @@ impl Target<'_> {
     fn options(&self) -> Result<ClientOptions, String> {
         let is_plain = self.endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
         // `Store` sets each request's timeout, which depends on its size.
-        let options = ClientOptions::new()
+        let mut options = ClientOptions::new()
             .with_allow_http(is_plain)
             .with_no_system_certificates(!self.uses_system_certificates)
             .with_timeout_disabled()
             .with_connect_timeout(CONNECT_TIMEOUT);
+        if let Some(checksum) = self.checksum {
+            let value =
+                HeaderValue::try_from(checksum.to_ascii_uppercase()).map_err(|error| error.to_string())?;
+            let mut headers = HeaderMap::new();
+            headers.insert("x-amz-sdk-checksum-algorithm", value);
+            options = options.with_default_headers(headers);
+        }
         let extra = self.settings.ca_file.as_deref().map(certificates).transpose()?.unwrap_or_default();
         Ok(extra.into_iter().fold(options, ClientOptions::with_root_certificate))
     }

@@ -58,6 +58,8 @@ pub fn is_throttled(error: &StoreError) -> bool {
 /// A connection to a store.
 pub(crate) struct Client {
     store: Arc<dyn ObjectStore>,
+    /// The same store, for PUT requests.
+    pub(crate) uploads: Arc<dyn ObjectStore>,
     prefix: Path,
     /// The store's path if it is a directory, and whether it has been created.
     directory: Option<(PathBuf, OnceCell<()>)>,
@@ -74,6 +76,7 @@ impl Client {
         secrets: Vec<String>,
     ) -> Self {
         Self {
+            uploads: store.clone(),
             store,
             prefix,
             directory: directory.map(|path| (path, OnceCell::new())),
@@ -91,7 +94,7 @@ impl Client {
         let result = match request {
             StoreRequest::Put(path, body) => {
                 self.create_directory().await;
-                self.store
+                self.uploads
                     .put(&self.path(&path), PutPayload::from_iter(body))
                     .await
                     .map(|_| StoreResponse::Done)
