@@ -183,9 +183,14 @@ pub fn node_modules() -> PathBuf {
 /// Returns the directory of the npm packages that drive Chromium, which are installed on first use.
 #[must_use]
 pub fn browser_modules() -> PathBuf {
-    let _guard = lock::acquire("setup-browser");
-    set_up_npm("browser");
-    paths::clients().join("browser/node_modules")
+    npm_modules("browser")
+}
+
+/// Installs the npm packages of `tests/clients/<name>` if necessary, and returns their directory.
+fn npm_modules(name: &str) -> PathBuf {
+    let _guard = lock::acquire(&format!("setup-{name}"));
+    set_up_npm(name);
+    paths::clients().join(name).join("node_modules")
 }
 
 /// Returns the path of `prometheus` or `promtool`. A program on `PATH` is used unless there is an unpacked one.
@@ -220,9 +225,7 @@ pub fn store_emulators() -> PathBuf {
 /// Returns the emulator of Azure Blob Storage, which is installed on first use.
 #[must_use]
 pub fn azurite() -> PathBuf {
-    let _guard = lock::acquire("setup-azurite");
-    set_up_npm("azurite");
-    paths::clients().join("azurite/node_modules/.bin/azurite-blob")
+    npm_modules("azurite").join(".bin/azurite-blob")
 }
 
 /// Returns the directory with Helm, kubectl and a Kubernetes control plane, which are downloaded on first use.

@@ -80,7 +80,11 @@ pub fn remove_cache(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
 
 pub(super) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     mark_unused(disk, path)?;
-    if destroy::remove_file(disk, path, Reason::InWal)? { sync_parent(disk, path) } else { Ok(()) }
+    remove_durably(disk, path, Reason::InWal)
+}
+
+fn remove_durably(disk: &dyn Disk, path: &Path, reason: Reason) -> io::Result<()> {
+    if destroy::remove_file(disk, path, reason)? { sync_parent(disk, path) } else { Ok(()) }
 }
 
 fn used_path(cache: &Path) -> PathBuf {
@@ -89,11 +93,7 @@ fn used_path(cache: &Path) -> PathBuf {
 
 /// ORDER: call this before a cache is removed or renamed.
 pub(super) fn mark_unused(disk: &dyn Disk, cache: &Path) -> io::Result<()> {
-    if destroy::remove_file(disk, &used_path(cache), Reason::NoRecords)? {
-        sync_parent(disk, cache)
-    } else {
-        Ok(())
-    }
+    remove_durably(disk, &used_path(cache), Reason::NoRecords)
 }
 
 /// Describes the loss, if the cache of a WAL directory was in use and is now missing or truncated.
