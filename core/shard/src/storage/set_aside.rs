@@ -29,9 +29,10 @@ struct Directory {
 
 /// Returns the offset below which a replica lacks records although no committed entry has deleted them, because
 /// `log repair` has shortened the log of its leader.
-fn lacks_below(context: &ShardContext, partition: &Partition) -> KafkaOffset {
+fn lacks_below(context: &ShardContext, partition: &Partition, is_complete: bool) -> KafkaOffset {
     let start = partition.log_start.min(partition.files.start().base_offset);
-    let is_deleted = start >= partition.high_watermark
+    // An emptied log may have lost that entry too. But a replica that has only just got its snapshot is also empty.
+    let is_deleted = (is_complete && start >= partition.high_watermark)
         || context
             .applied_entries(partition)
             .any(|entry| entry.kind == EntryKind::LogStart && entry.payload_offset() >= Some(start));
@@ -88,13 +89,14 @@ impl Storage {
         self.set_aside.0.retain_mut(|directory| {
             let view = context.snapshot.partition(&directory.topic, directory.index);
             let successor = context.partitions.get(&directory.files.group);
+            let is_complete = view.is_none_or(|view| !view.is_reassigning());
             if view.is_none() {
                 directory.lacks_below = KafkaOffset(0);
             } else if let Some(successor) = successor {
-                directory.lacks_below = lacks_below(context, successor);
+                directory.lacks_below = lacks_below(context, successor, is_complete);
             }
             let from = directory.lacks_below;
-            if view.is_none_or(|view| !view.is_reassigning()) {
+            if is_complete {
                 if !std::mem::replace(&mut directory.is_checked, true) || from == KafkaOffset(0) {
                     context.start_job(JobOwner::SetAside, Job::File(directory.files.release(from, None)));
                 }
