@@ -41,6 +41,8 @@ pub struct Options {
     pub open_files: Option<u64>,
     /// Loopback address of the Kafka listener.
     pub host: &'static str,
+    /// The `chronik-server` to run, if not the one of this build.
+    pub server: Option<PathBuf>,
 }
 
 impl Default for Options {
@@ -57,6 +59,7 @@ impl Default for Options {
             data_dir: None,
             open_files: None,
             host: "127.0.0.1",
+            server: None,
         }
     }
 }
@@ -181,7 +184,7 @@ impl Broker {
     pub fn command(&self) -> Command {
         let config = self.directory.path().join("node.toml");
         std::fs::write(&config, self.config_text()).expect("the config file can be written");
-        let mut command = Command::new(server_binary());
+        let mut command = Command::new(self.options.server.clone().unwrap_or_else(server_binary));
         command.current_dir(self.directory.path());
         command.arg("start").arg("--config").arg(config);
         command.arg("--data-dir").arg(self.data_dir());

@@ -22,6 +22,7 @@ fn compare_measures_both_sides_and_renders_ratios() {
         loads: Vec::new(),
         kills: 1,
         restart_bytes: 1 << 20,
+        baseline: None,
     };
     assert_eq!(groups(&plan).len(), 1);
     assert!(groups(&Plan { only: Some("no such group".into()), ..plan.clone() }).is_empty());

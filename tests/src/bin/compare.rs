@@ -1,10 +1,11 @@
 //! `bench/compare`: compares chronik with Apache Kafka on this machine. See [`chronik_tests::compare`].
 
-use chronik_tests::compare::{Plan, carry_out, groups, produce};
+use chronik_tests::compare::{Plan, carry_out, groups, load_names, page};
 use chronik_tests::{lock, panic_text, paths, report};
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
 use std::io::Write;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Runs the same scenarios alternately on chronik and on Apache Kafka (from its Maven artifacts), and prints
@@ -21,23 +22,29 @@ struct Arguments {
     /// Duration of each load in seconds. Does not affect the loads that always run for 60 s.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Run only this scenario group (one node: loads, long, transactions, tls, rebalance, heartbeats, queue,
+    /// Run only this scenario group (one node: fixed, loads, long, transactions, tls, rebalance, heartbeats, queue,
     /// steady, partitions, start, topics, restart, compaction, tiered, mirror, s3; three nodes: loads, long,
     /// transactions, large, faults, topics, tiered).
     #[arg(long)]
     only: Option<String>,
-    /// Run only these produce loads, separated by commas. G, H, G60 and H60 run on three nodes, the others on
-    /// one.
+    /// Run only these loads, separated by commas. G, H, G60 and H60 run on three nodes, the transactions on one
+    /// and on three, and the others on one.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with_all = ["only", "nodes"],
-        value_parser = PossibleValuesParser::new(produce::names()))]
+        value_parser = PossibleValuesParser::new(load_names()))]
     loads: Vec<String>,
     /// Number of times to kill a partition leader in chronik, summed over all rounds. Kafka's leader is
     /// killed a fifth as often.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     kills: u16,
-    /// GiB of data to write for the restart and compaction scenarios.
+    /// GiB of data to write for the restart, compaction and backlog scenarios.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=1000))]
     restart_gib: u64,
+    /// Compare the --loads with this chronik-server instead of Apache Kafka.
+    #[arg(long, value_name = "PATH", requires = "loads", conflicts_with_all = ["only", "nodes"])]
+    baseline: Option<PathBuf>,
+    /// Also write the results into this section of bench/docs/results.md.
+    #[arg(long, value_name = "SECTION")]
+    publish: Option<String>,
 }
 
 /// Duration of idle measurements, long enough to include work that runs every ten seconds.
@@ -51,6 +58,12 @@ fn main() {
     if arguments.nodes == 2 {
         refuse("--nodes must be 1 or 3; two nodes tolerate no more failures than one");
     }
+    if let Some(path) = arguments.baseline.as_ref().filter(|path| !path.is_file()) {
+        refuse(&format!("--baseline: {} is not a file; give the path of a chronik-server", path.display()));
+    }
+    if let Some(section) = &arguments.publish {
+        page::check(section).unwrap_or_else(|error| refuse(&error));
+    }
     let plan = Plan {
         nodes: arguments.nodes.into(),
         rounds: arguments.rounds.into(),
@@ -60,6 +73,7 @@ fn main() {
         loads: arguments.loads,
         kills: arguments.kills.into(),
         restart_bytes: arguments.restart_gib << 30,
+        baseline: arguments.baseline.and_then(|path| path.canonicalize().ok()),
     };
     if groups(&plan).is_empty() {
         refuse("no scenario group has this name; see --help");
@@ -69,6 +83,10 @@ fn main() {
     let table = carry_out(&plan, report);
     // If standard output is closed, nobody is reading the table, so the error is ignored.
     let _ = std::io::stdout().write_all(format!("\n{}", table.markdown()).as_bytes());
+    if let Some(section) = &arguments.publish {
+        let given: Vec<String> = std::env::args().skip(1).collect();
+        page::publish(section, &given, &table).unwrap_or_else(|error| refuse(&error));
+    }
 }
 
 /// Arranges for the brokers' data, which can be gigabytes, to be deleted even if the run fails.

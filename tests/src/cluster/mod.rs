@@ -53,6 +53,8 @@ pub struct Options {
     pub data_dirs: BTreeMap<i32, PathBuf>,
     /// The rack of each node, by node id.
     pub racks: BTreeMap<i32, String>,
+    /// The `chronik-server` to run, if not the one of this build.
+    pub server: Option<PathBuf>,
 }
 
 impl Default for Options {
@@ -69,6 +71,7 @@ impl Default for Options {
             consoles: false,
             data_dirs: BTreeMap::new(),
             racks: BTreeMap::new(),
+            server: None,
         }
     }
 }
@@ -132,6 +135,7 @@ pub struct Cluster {
     directory: TempDir,
     /// Error texts that the server log check accepts; see [`logs`].
     expected: Vec<String>,
+    server: Option<PathBuf>,
 }
 
 impl Cluster {
@@ -167,7 +171,7 @@ impl Cluster {
             (id, Node::new(id, *shards, &home, addresses.clone(), &options))
         };
         let nodes = (1..).zip(&options.shards).map(node).collect();
-        Self { nodes, proxies, cuts, directory, expected: Vec::new() }
+        Self { nodes, proxies, cuts, directory, expected: Vec::new(), server: options.server }
     }
 
     /// Starts all nodes and waits until every node lists every node as a broker.
@@ -217,7 +221,7 @@ impl Cluster {
 
     /// Starts a node's process and does not wait.
     pub fn spawn(&mut self, id: i32) {
-        self.spawn_version(id, &server_binary());
+        self.spawn_version(id, &self.server.clone().unwrap_or_else(server_binary));
     }
 
     /// Like `spawn`, but runs the binary `server`.

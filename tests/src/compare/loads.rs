@@ -136,17 +136,12 @@ impl Load {
         self
     }
 
-    /// Sets the targets for the comparison with Kafka's default configuration.
-    pub(super) const fn with_targets(mut self, aims: Targets) -> Self {
-        self.aims = aims;
-        self
-    }
-
     /// Compares both durable mode and write caching with the matching Kafka configuration, each with its own
     /// targets.
     pub(super) const fn paired(mut self, durable: Targets, cached: Targets) -> Self {
         self.durable_targets = Some(durable);
-        self.with_targets(cached)
+        self.aims = cached;
+        self
     }
 
     /// Also compares chronik's rate with that of the raw disk.
@@ -217,7 +212,7 @@ impl Load {
             rate_of_run(*pairing);
         }
         let mut rates = vec![rate_of_run(*last)];
-        if kind == Kind::Chronik && !others.is_empty() {
+        if kind != Kind::Kafka && !others.is_empty() {
             // chronik has no JIT compiler, and two runs are enough to grow its WAL and buffers.
             return true;
         }
@@ -230,7 +225,9 @@ impl Load {
     /// Runs the load once and returns the measured figures.
     pub fn run(&self, side: &mut Side, pairing: Pairing, plan: &Plan) -> Vec<Figure> {
         let mut figures = self.run_for(side, pairing, self.time.unwrap_or(plan.load));
-        if let Some(bytes) = self.message_bytes.filter(|_| side.kind() == Kind::Chronik) {
+        if let Some(bytes) =
+            self.message_bytes.filter(|_| side.kind() == Kind::Chronik && plan.baseline.is_none())
+        {
             let (own, of_disk) = (figures[0].value * f64::from(bytes) / 1e6, disk::rate());
             let share =
                 Figure::new(self.scenario, "payload throughput / raw disk throughput", "", own / of_disk);

@@ -8,24 +8,29 @@
 //! - [`secured`]: TLS and ACLs for those nodes
 //! - [`loads`]: loads that are measured on warmed-up nodes
 //! - [`produce`]: the produce loads
+//! - `fixed_rate`: end-to-end latency at fixed rates, with Kafka's Java clients
 //! - [`one`] and [`three`]: the other scenarios, for one node and for three nodes
 //! - `tiered`: the scenarios of tiered storage
 //! - `mirror`: mirror topics and MirrorMaker 2
 //! - `disk`: the performance of the raw disk, without a broker
-//! - [`table`]: medians, ratios and targets
+//! - [`table`]: medians, ratios and targets; `chart` and [`page`] publish them
 //!
 //! By default chronik acknowledges a record only after fdatasync (on a majority of the replicas, if there are
 //! three nodes), whereas Kafka does not sync at all. The produce loads therefore compare configurations with
 //! equal durability guarantees ([`Pairing`]). All other scenarios compare the default configurations. Kafka
 //! runs with the settings of its own start scripts.
 
+mod chart;
 mod compaction;
 mod disk;
+mod fixed_rate;
 mod groups;
+mod host;
 mod java;
 pub mod loads;
 mod mirror;
 pub mod one;
+pub mod page;
 pub mod produce;
 pub mod secured;
 pub mod side;
@@ -37,10 +42,11 @@ mod warm_up;
 pub use self::side::cpu_seconds;
 use secured::Security;
 use side::{Kind, Side};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The settings of a comparison.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Plan {
     /// Number of nodes per side: 1 or 3.
     pub nodes: usize,
@@ -58,8 +64,10 @@ pub struct Plan {
     /// Number of times to kill a partition leader in chronik, summed over all rounds. Kafka's leader is
     /// killed a fifth as often.
     pub kills: usize,
-    /// Bytes of data to write for the restart and compaction scenarios.
+    /// Bytes of data to write for the restart, compaction and backlog scenarios.
     pub restart_bytes: u64,
+    /// Another `chronik-server` that takes the place of Kafka in the `loads`.
+    pub baseline: Option<PathBuf>,
 }
 
 /// A pair of configurations to compare: one for chronik and one for Kafka. They are set through topic
@@ -78,7 +86,7 @@ impl Pairing {
     fn topic_configs(self, kind: Kind) -> &'static [(&'static str, &'static str)] {
         match (self, kind) {
             (Self::Durable, Kind::Kafka) => &[("flush.messages", "1")],
-            (Self::Cached, Kind::Chronik) => &[("write.caching", "true")],
+            (Self::Cached, Kind::Chronik | Kind::Baseline) => &[("write.caching", "true")],
             _ => &[],
         }
     }
@@ -92,6 +100,9 @@ impl Pairing {
             (Self::Durable, Kind::Kafka) => "Kafka, `flush.messages=1`",
             (Self::Cached, Kind::Chronik) => "chronik, `write.caching=true`",
             (Self::Cached, Kind::Kafka) => "Kafka, defaults",
+            (Self::Defaults, Kind::Baseline) => "baseline",
+            (Self::Durable, Kind::Baseline) => "baseline, durable",
+            (Self::Cached, Kind::Baseline) => "baseline, `write.caching=true`",
         }
     }
 }
@@ -109,6 +120,8 @@ pub struct Figure {
     pub value: f64,
     /// The target for chronik's median, usually as a ratio to Kafka's.
     pub target: Option<Target>,
+    /// Whether the machine was saturated, so that the value includes waiting for a core.
+    pub is_saturated: bool,
 }
 
 /// A performance target for chronik.
@@ -141,12 +154,44 @@ enum Run {
     Warm(&'static [loads::Load]),
     /// Like `Warm`, with security enabled.
     Secured(Security, &'static [loads::Load]),
+    /// Like `Secured`, for fixed-rate scenarios.
+    FixedRate(Security, &'static [fixed_rate::Scenario]),
 }
 
 impl Plan {
-    fn selects(&self, load: &loads::Load) -> bool {
-        self.loads.is_empty() || self.loads.iter().any(|name| name == load.name())
+    fn selects(&self, load: &str) -> bool {
+        self.loads.is_empty() || self.loads.iter().any(|name| name == load)
     }
+
+    /// Returns the system that chronik is compared with.
+    fn peer(&self) -> Kind {
+        if self.baseline.is_some() { Kind::Baseline } else { Kind::Kafka }
+    }
+
+    fn start_sides(&self, nodes: usize, security: Security) -> [Side; 2] {
+        [(self.peer(), self.baseline.clone()), (Kind::Chronik, None)]
+            .map(|(kind, server)| Side::start_with(kind, nodes, security, server))
+    }
+}
+
+impl Group {
+    fn load_names(&self) -> Vec<&'static str> {
+        match self.run {
+            Run::Warm(loads) | Run::Secured(_, loads) => loads.iter().map(loads::Load::name).collect(),
+            Run::FixedRate(_, scenarios) => scenarios.iter().map(|scenario| scenario.name).collect(),
+            Run::Fresh(_) | Run::Own(_) => Vec::new(),
+        }
+    }
+}
+
+/// Returns the names that `--loads` accepts, each once.
+#[must_use]
+pub fn load_names() -> Vec<&'static str> {
+    let mut names: Vec<_> =
+        one::groups().iter().chain(&three::groups()).flat_map(Group::load_names).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
 }
 
 /// Returns the scenario groups that a plan selects, each with its number of nodes.
@@ -158,7 +203,7 @@ pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
         if plan.loads.is_empty() {
             return *nodes == plan.nodes && plan.only.as_ref().is_none_or(|only| group.name == only);
         }
-        matches!(group.run, Run::Warm(loads) if loads.iter().any(|load| plan.selects(load)))
+        group.load_names().into_iter().any(|name| plan.selects(name))
     };
     of_one.chain(of_three).filter(wanted).collect()
 }
@@ -166,7 +211,7 @@ pub fn groups(plan: &Plan) -> Vec<(usize, Group)> {
 /// Runs a plan. `say` is called with a progress line for each value that is measured.
 #[must_use]
 pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
-    let mut table = table::Table::default();
+    let mut table = table::Table::against(plan.peer());
     for (nodes, group) in groups(plan) {
         let (security, loads) = match group.run {
             Run::Warm(loads) => (Security::None, loads),
@@ -176,13 +221,17 @@ pub fn carry_out(plan: &Plan, mut say: impl FnMut(&str)) -> table::Table {
                 take_turns(plan, &mut table, &mut say, |kind| run(&mut Side::start(kind, nodes), plan));
                 continue;
             }
+            Run::FixedRate(security, scenarios) => {
+                fixed_rate::compare(security, scenarios, plan, &mut table, &mut say);
+                continue;
+            }
             Run::Own(run) => {
                 take_turns(plan, &mut table, &mut say, |kind| run(kind, plan));
                 continue;
             }
         };
-        let mut sides = [Kind::Kafka, Kind::Chronik].map(|kind| Side::start_secured(kind, nodes, security));
-        for load in loads.iter().filter(|load| plan.selects(load)) {
+        let mut sides = plan.start_sides(nodes, security);
+        for load in loads.iter().filter(|load| plan.selects(load.name())) {
             measure(load, &mut sides, plan, &mut table, &mut say);
         }
     }
@@ -249,7 +298,7 @@ impl Figure {
     /// Creates a figure without a target.
     #[must_use]
     pub fn new(scenario: &'static str, measure: &'static str, unit: &'static str, value: f64) -> Self {
-        Self { scenario, measure, unit, value, target: None }
+        Self { scenario, measure, unit, value, target: None, is_saturated: false }
     }
 
     /// Sets the target.
@@ -267,16 +316,15 @@ mod tests {
     #[test]
     fn named_loads_select_their_groups_on_one_node_and_on_three() {
         let selected = |loads: &[&str]| {
-            let (load, idle) = (Duration::ZERO, Duration::ZERO);
             let loads = loads.iter().map(ToString::to_string).collect();
-            let plan =
-                Plan { nodes: 1, rounds: 1, load, idle, only: None, loads, kills: 1, restart_bytes: 1 };
+            let plan = Plan { loads, ..Plan::default() };
             groups(&plan).iter().map(|(nodes, group)| (*nodes, group.name)).collect::<Vec<_>>()
         };
         assert_eq!(selected(&["A", "F", "G"]), [(1, "loads"), (3, "loads")]);
         assert_eq!(selected(&["H60"]), [(3, "long")]);
-        for name in produce::names() {
-            assert_eq!(selected(&[name]).len(), 1, "{name}");
+        for name in load_names() {
+            // Transactions are measured on one node and on three.
+            assert_eq!(selected(&[name]).len(), if name.starts_with("txn-") { 2 } else { 1 }, "{name}");
         }
     }
 }

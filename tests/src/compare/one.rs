@@ -2,7 +2,7 @@
 
 use super::secured::{self, Security};
 use super::side::Side;
-use super::{Figure, Group, Plan, Run, Target, compaction, loads, produce};
+use super::{Figure, Group, Plan, Run, Target, compaction, fixed_rate, loads, produce};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ const MANY: &str = "creating 3,000 topics from 100 connections";
 #[must_use]
 pub fn groups() -> Vec<Group> {
     vec![
+        Group { name: "fixed", run: Run::FixedRate(Security::None, fixed_rate::PLAINTEXT) },
+        Group { name: "fixed", run: Run::FixedRate(Security::Tls, fixed_rate::TLS) },
         Group { name: "loads", run: Run::Warm(produce::ONE) },
         Group { name: "long", run: Run::Warm(produce::ONE_LONG) },
         Group { name: "transactions", run: Run::Warm(loads::TRANSACTIONS) },

@@ -43,11 +43,11 @@ const MANY_OUTSTANDING: &str = "--client native -c 2000 -s 256";
 
 const A: Load =
     named("A", "A: 256 B messages, 200 in flight, 4 native clients, 6 partitions", FEW_OUTSTANDING, 6)
-        .paired(durable(Some(3.0)), Targets { p99: Some(1.0), ..cached(1.2) });
+        .paired(durable(Some(3.0)), Targets { p99: Some(1.0), ..cached(1.5) });
 const B: Load =
     named("B", "B: 256 B messages, 2,000 in flight, one native client, 6 partitions", MANY_OUTSTANDING, 6)
         .compared_with_disk(256)
-        .paired(durable(Some(1.6)), cached(1.1));
+        .paired(durable(Some(1.5)), cached(1.3));
 const C: Load = named(
     "C",
     "C: 100 B messages, 20,000 in flight, 2 native clients, 6 partitions",
@@ -70,7 +70,7 @@ const E: Load = named(
     "--client native -c 4000 -s 256 --key-pattern random",
     1_000,
 )
-.paired(durable(Some(50.0)), cached(2.0));
+.paired(durable(Some(50.0)), cached(2.5));
 const F: Load = named(
     "F",
     "F: kafka-producer-perf-test with default settings, 1 KiB messages, one partition",
@@ -138,12 +138,6 @@ pub const THREE: &[Load] = &[G, H];
 /// The 60 s loads for three nodes.
 pub const THREE_LONG: &[Load] =
     &[G.lasting(LONG, "G60", "G60: load G for 60 s"), H.lasting(LONG, "H60", "H60: load H for 60 s")];
-
-/// Names of all produce loads.
-#[must_use]
-pub fn names() -> Vec<&'static str> {
-    [ONE, ONE_LONG, THREE, THREE_LONG].into_iter().flatten().map(Load::name).collect()
-}
 
 /// Creates a load with placeholder targets. The caller sets the real targets with [`Load::paired`].
 const fn named(name: &'static str, scenario: &'static str, arguments: &'static str, partitions: i32) -> Load {

@@ -43,6 +43,8 @@ const READERS: &[Reader] = &[Reader {
     aims: Some((1.1, 0.4)),
 }];
 
+const LARGE_TARGETS: Targets = Targets { rate: Some(1.1), cpu: 0.4, p99: None };
+
 /// The loads over TLS.
 pub const TLS: &[Load] = &[
     load(
@@ -52,7 +54,7 @@ pub const TLS: &[Load] = &[
         6,
         (0.0, 0.0, 0.0),
     )
-    .with_targets(Targets { rate: Some(1.1), cpu: 0.4, p99: None })
+    .paired(LARGE_TARGETS, LARGE_TARGETS)
     .read_back(READERS),
     load(
         "new TLS connections with full handshakes, one request per connection",
@@ -154,6 +156,11 @@ impl TlsListener {
             ("ssl.keystore.type", "PEM".to_string()),
             ("ssl.keystore.location", self.path("store.pem")),
         ]
+    }
+
+    /// Returns the settings of `FixedRate.java` for connecting to this listener.
+    pub(super) fn of_java(&self) -> Vec<String> {
+        vec![format!("bootstrap=127.0.0.1:{}", self.port), format!("ca={}", self.path("ca.pem"))]
     }
 
     /// Returns the chronik-bench arguments for connecting to this listener.

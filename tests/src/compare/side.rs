@@ -12,6 +12,7 @@ use crate::reference::ReferenceKafka;
 use crate::topics::create_replicated_code;
 use crate::wire::Connection;
 use std::fmt;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -35,12 +36,14 @@ const CONFIGS: [(&str, &str); 4] = [
 ];
 
 /// The system that a side runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// chronik-server.
     Chronik,
     /// Apache Kafka.
     Kafka,
+    /// Another build of chronik-server.
+    Baseline,
 }
 
 impl fmt::Display for Kind {
@@ -48,6 +51,7 @@ impl fmt::Display for Kind {
         f.write_str(match self {
             Kind::Chronik => "chronik",
             Kind::Kafka => "Apache Kafka",
+            Kind::Baseline => "baseline",
         })
     }
 }
@@ -55,6 +59,7 @@ impl fmt::Display for Kind {
 /// The running nodes of one side.
 #[derive(Debug)]
 pub struct Side {
+    kind: Kind,
     nodes: Nodes,
     /// The TLS listener, if the load runs over TLS.
     tls: Option<TlsListener>,
@@ -73,19 +78,19 @@ enum Nodes {
 
 impl From<Broker> for Side {
     fn from(broker: Broker) -> Self {
-        Self { nodes: Nodes::One(Box::new(broker)), tls: None }
+        Self { kind: Kind::Chronik, nodes: Nodes::One(Box::new(broker)), tls: None }
     }
 }
 
 impl From<Cluster> for Side {
     fn from(cluster: Cluster) -> Self {
-        Self { nodes: Nodes::Three(Box::new(cluster)), tls: None }
+        Self { kind: Kind::Chronik, nodes: Nodes::Three(Box::new(cluster)), tls: None }
     }
 }
 
 impl From<ReferenceKafka> for Side {
     fn from(kafka: ReferenceKafka) -> Self {
-        Self { nodes: Nodes::Kafka(Box::new(kafka)), tls: None }
+        Self { kind: Kind::Kafka, nodes: Nodes::Kafka(Box::new(kafka)), tls: None }
     }
 }
 
@@ -103,29 +108,30 @@ impl Side {
     /// Starts the nodes and waits until they respond.
     #[must_use]
     pub fn start(kind: Kind, nodes: usize) -> Self {
-        Self::start_secured(kind, nodes, Security::None)
+        Self::start_with(kind, nodes, Security::None, None)
     }
 
-    /// Like `start`, with `security`. A three-node chronik cluster is measured only without security.
+    /// Like `start`, with `security` and optionally another `chronik-server`. A three-node chronik cluster is
+    /// measured only without security.
     #[must_use]
-    pub fn start_secured(kind: Kind, nodes: usize, security: Security) -> Self {
+    pub fn start_with(kind: Kind, nodes: usize, security: Security, server: Option<PathBuf>) -> Self {
         let tls = (security == Security::Tls).then(TlsListener::prepare);
         let mut configs = CONFIGS.map(|(name, value)| (name, value.to_string())).to_vec();
         configs.extend(security.configs());
         let nodes = match (kind, nodes) {
-            (Kind::Chronik, 1) => {
+            (Kind::Chronik | Kind::Baseline, 1) => {
                 let configured =
                     |options: broker::Options, (name, value): &(&str, String)| options.kafka(name, value);
                 let mut options = configs.iter().fold(broker::Options::default().shards(0), configured);
                 options.arguments.extend(tls.iter().flat_map(TlsListener::of_chronik));
-                Nodes::One(Box::new(Broker::start_with("compare", options)))
+                Nodes::One(Box::new(Broker::start_with("compare", broker::Options { server, ..options })))
             }
-            (Kind::Chronik, _) => {
+            (Kind::Chronik | Kind::Baseline, _) => {
                 assert_eq!(security, Security::None, "three nodes are measured without security");
                 let configured =
                     |options: Options, (name, value): &(&str, String)| options.kafka(name, value);
                 let options = configs.iter().fold(Options::default().shards(&[1, 1, 1]), configured);
-                Nodes::Three(Box::new(Cluster::start_with("compare", options)))
+                Nodes::Three(Box::new(Cluster::start_with("compare", Options { server, ..options })))
             }
             (Kind::Kafka, _) => {
                 configs.extend(tls.iter().flat_map(TlsListener::of_kafka));
@@ -134,7 +140,7 @@ impl Side {
                 Nodes::Kafka(Box::new(ReferenceKafka::start_as_released(nodes, &configs)))
             }
         };
-        let side = Self { nodes, tls };
+        let side = Self { kind, nodes, tls };
         if security == Security::Rules {
             secured::create_acls(&mut Connection::open(&side.addresses()[0]));
         }
@@ -144,7 +150,13 @@ impl Side {
     /// Returns the system that this side runs.
     #[must_use]
     pub fn kind(&self) -> Kind {
-        if matches!(self.nodes, Nodes::Kafka(_)) { Kind::Kafka } else { Kind::Chronik }
+        self.kind
+    }
+
+    /// Returns the settings of `FixedRate.java` for connecting to this side.
+    pub(super) fn java_settings(&self) -> Vec<String> {
+        let plaintext = || vec![format!("bootstrap={}", self.addresses().join(","))];
+        self.tls.as_ref().map_or_else(plaintext, TlsListener::of_java)
     }
 
     /// Addresses of all nodes.

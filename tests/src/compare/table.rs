@@ -1,12 +1,18 @@
 //! Renders the results as Markdown tables for the manual. Each row has the medians of chronik and Kafka,
 //! their ratio, and whether the target was met.
 
+use super::chart::Chart;
 use super::side::Kind;
 use super::{Figure, Pairing, Target};
 
+const SATURATED_NOTE: &str = "† The machine was saturated in at least one round.\n";
+
 /// All figures, in the order in which they were first added.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Table {
+    /// The system that chronik is compared with.
+    peer: Kind,
+    pub(super) chart: Chart,
     rows: Vec<Row>,
     notes: Vec<String>,
 }
@@ -25,10 +31,18 @@ struct Row {
 struct Pair {
     target: Option<Target>,
     chronik: Vec<f64>,
-    kafka: Vec<f64>,
+    peer: Vec<f64>,
+    /// Whether the machine was saturated in a run of chronik, and in one of the peer.
+    saturated: [bool; 2],
 }
 
 impl Table {
+    /// Creates an empty table that compares chronik with `peer`.
+    #[must_use]
+    pub fn against(peer: Kind) -> Self {
+        Self { peer, chart: Chart::default(), rows: Vec::new(), notes: Vec::new() }
+    }
+
     /// Adds a figure to its row.
     pub fn add(&mut self, pairing: Pairing, kind: Kind, figure: Figure) {
         let same = |row: &Row| row.scenario == figure.scenario && row.measure == figure.measure;
@@ -38,10 +52,11 @@ impl Table {
             self.rows.len() - 1
         });
         let pair = &mut self.rows[at].pairs[pairing as usize];
-        pair.target = pair.target.or(figure.target);
+        pair.target = pair.target.or(figure.target).filter(|_| self.peer == Kind::Kafka);
+        pair.saturated[usize::from(kind != Kind::Chronik)] |= figure.is_saturated;
         match kind {
             Kind::Chronik => pair.chronik.push(figure.value),
-            Kind::Kafka => pair.kafka.push(figure.value),
+            Kind::Kafka | Kind::Baseline => pair.peer.push(figure.value),
         }
     }
 
@@ -56,7 +71,10 @@ impl Table {
     pub fn markdown(&self) -> String {
         let tables = [self.section(&[Pairing::Durable, Pairing::Cached]), self.section(&[Pairing::Defaults])];
         let notes = self.notes.iter().map(|note| format!("{note}\n"));
-        tables.into_iter().flatten().chain(notes).collect::<Vec<_>>().join("\n")
+        let is_marked =
+            self.rows.iter().flat_map(|row| &row.pairs).any(|pair| pair.saturated.contains(&true));
+        let legend = is_marked.then(|| SATURATED_NOTE.to_owned());
+        tables.into_iter().flatten().chain(legend).chain(notes).collect::<Vec<_>>().join("\n")
     }
 
     /// Renders a table of the rows that have values for any of `pairings`. Returns `None` if there are no
@@ -68,7 +86,7 @@ impl Table {
             return None;
         }
         let headings = pairings.iter().flat_map(|pairing| {
-            [pairing.column(Kind::Chronik), pairing.column(Kind::Kafka), "ratio", "target"]
+            [pairing.column(Kind::Chronik), pairing.column(self.peer), "ratio", "target"]
         });
         let headings: Vec<&str> = headings.collect();
         let mut text = format!(
@@ -90,21 +108,22 @@ impl Table {
 
 impl Pair {
     fn is_empty(&self) -> bool {
-        self.chronik.is_empty() && self.kafka.is_empty()
+        self.chronik.is_empty() && self.peer.is_empty()
     }
 
     /// Returns four cells: chronik's median, Kafka's median, their ratio, and the target with whether it was
     /// met.
     fn cells(&self, unit: &str) -> [String; 4] {
-        let (chronik, kafka) = (median(&self.chronik), median(&self.kafka));
-        let comparable = chronik.zip(kafka).filter(|(_, theirs)| *theirs > 0.0);
+        let (chronik, peer) = (median(&self.chronik), median(&self.peer));
+        let comparable = chronik.zip(peer).filter(|(_, theirs)| *theirs > 0.0);
         let ratio = comparable.map(|(ours, theirs)| ours / theirs);
         let cell = |value: Option<f64>, unit: &str| {
             value
                 .map_or("–".to_string(), |value| format!("{} {unit}", number(value)).trim_end().to_string())
         };
         let verdict = self.target.map_or(String::new(), |target| verdict(target, chronik, ratio));
-        [cell(chronik, unit), cell(kafka, unit), cell(ratio, "×"), verdict]
+        let marks = self.saturated.map(|is_saturated| if is_saturated { " †" } else { "" });
+        [cell(chronik, unit) + marks[0], cell(peer, unit) + marks[1], cell(ratio, "×"), verdict]
     }
 }
 
@@ -127,7 +146,7 @@ fn verdict(target: Target, chronik: Option<f64>, ratio: Option<f64>) -> String {
 }
 
 /// Returns the median. For an even count, that is the mean of the two middle values.
-fn median(values: &[f64]) -> Option<f64> {
+pub(super) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let middle = sorted.len() / 2;
@@ -166,7 +185,7 @@ mod tests {
 
     #[test]
     fn medians_ratios_and_targets() {
-        let mut table = Table::default();
+        let mut table = Table::against(Kind::Kafka);
         let figure = |value| Figure::new("s", "m", "ms", value).aims(Target::AtMost(0.6));
         for value in [1.0, 9.0, 2.0] {
             table.add(Pairing::Defaults, Kind::Chronik, figure(value));
@@ -188,7 +207,7 @@ mod tests {
 
     #[test]
     fn produce_loads_have_four_columns_and_a_ratio_for_each_pair() {
-        let mut table = Table::default();
+        let mut table = Table::against(Kind::Kafka);
         for (pairing, chronik, kafka, aim) in
             [(Pairing::Durable, 6.0, 2.0, 3.0), (Pairing::Cached, 8.0, 8.0, 1.2)]
         {
@@ -203,6 +222,17 @@ mod tests {
             | A | rate | 6.00 | 2.00 | 3.00 × | ≥ 3.00 ×: met | 8.00 | 8.00 | 1.00 × | ≥ 1.20 ×: missed |\n\
             \nA note.\n";
         assert_eq!(table.markdown(), expected);
+    }
+
+    #[test]
+    fn a_baseline_has_no_targets_and_saturated_runs_are_marked() {
+        let mut table = Table::against(Kind::Baseline);
+        let figure = Figure::new("s", "m", "ms", 1.0).aims(Target::AtMost(0.5));
+        table.add(Pairing::Defaults, Kind::Chronik, figure.clone());
+        table.add(Pairing::Defaults, Kind::Baseline, Figure { is_saturated: true, ..figure });
+        let text = table.markdown();
+        assert!(text.contains("| chronik | baseline |") && text.ends_with(SATURATED_NOTE), "{text}");
+        assert!(text.contains("| 1.00 ms | 1.00 ms † | 1.00 × |  |"), "{text}");
     }
 
     #[test]

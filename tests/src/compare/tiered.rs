@@ -171,7 +171,9 @@ pub(super) fn on_directory(kind: Kind, plan: &Plan) -> Vec<Figure> {
     const UPLOAD: &str = "tiered, directory: uploading a backlog";
     let (directory, bytes) = (paths::scratch("compare-bucket"), plan.restart_bytes);
     let mut side = match kind {
-        Kind::Chronik => start_chronik(&[format!("--store-url={}", directory.path().display())], 5_000),
+        Kind::Chronik | Kind::Baseline => {
+            start_chronik(&[format!("--store-url={}", directory.path().display())], 5_000)
+        }
         Kind::Kafka => Side::from(ReferenceKafka::start_tiered(directory.path(), &CONFIGS)),
     };
     // The first topic warms up producing, uploading and reading.

@@ -1,0 +1,70 @@
+//! The Java clients of the fixed-rate scenarios: one process of `FixedRate.java`, which serves all runs.
+
+use crate::compare::cpu_seconds;
+use crate::compare::host::{CpuTimes, CpuUse};
+use crate::compare::side::Side;
+use crate::process::Process;
+use crate::toolchain;
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Lines, Write};
+use std::process::{ChildStdout, Command, Stdio};
+
+/// A small young generation whose survivors are promoted early, so that the clients pause for only 2 to 4 ms.
+const JVM: [&str; 8] = [
+    "-Xms3g",
+    "-Xmx3g",
+    "-Xmn128m",
+    "-XX:MaxTenuringThreshold=1",
+    "-XX:+UseSerialGC",
+    "-XX:+UseTransparentHugePages",
+    "-XX:+AlwaysPreTouch",
+    "-Dlog4j2.level=OFF",
+];
+
+/// The running JVM.
+pub(super) struct Clients {
+    process: Process,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+/// The result of one run.
+pub(super) struct Measurement {
+    /// The JSON line of `FixedRate.java`.
+    pub(super) report: Value,
+    pub(super) broker_cpu_seconds: f64,
+    pub(super) client_cpu_seconds: f64,
+    pub(super) machine: CpuUse,
+}
+
+impl Clients {
+    pub(super) fn start() -> Self {
+        let mut command = Command::new("java");
+        command.args(JVM).args(["-cp", &toolchain::java_classes(), "FixedRate"]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Process::spawn("FixedRate", &mut command).expect("java starts");
+        let output = BufReader::new(process.child().stdout.take().expect("the output is piped")).lines();
+        Self { process, output }
+    }
+
+    /// Runs the clients once. Each setting has the form `name=value`.
+    pub(super) fn run(&mut self, side: &mut Side, settings: &[String]) -> Measurement {
+        let line = [settings, &side.java_settings()].concat().join("\t");
+        let input = self.process.child().stdin.as_mut().expect("the input is piped");
+        writeln!(input, "{line}").expect("the Java clients are running");
+        let [before, after] = ["begin", "end"].map(|word| {
+            self.line_starting_with(word);
+            (side.cpu_seconds(), cpu_seconds(self.process.id()), CpuTimes::now())
+        });
+        Measurement {
+            report: serde_json::from_str(&self.line_starting_with("{")).expect("the result is JSON"),
+            broker_cpu_seconds: after.0 - before.0,
+            client_cpu_seconds: after.1 - before.1,
+            machine: after.2.since(before.2),
+        }
+    }
+
+    fn line_starting_with(&mut self, start: &str) -> String {
+        let line = self.output.by_ref().map_while(Result::ok).find(|line| line.starts_with(start));
+        line.expect("the Java clients have failed; their error is above")
+    }
+}

@@ -1,0 +1,223 @@
+//! Fixed-rate scenarios in the manner of the OpenMessaging Benchmark: Kafka's Java producer sends keyed records
+//! of 1 KiB while its consumer reads them. Both sides run with their default durability.
+//!
+//! A scenario keeps its topic for all rounds, so the first round includes the creation of the partition files.
+
+mod clients;
+mod search;
+
+use self::clients::{Clients, Measurement};
+use super::one::at;
+use super::secured::Security;
+use super::side::{Kind, Side};
+use super::table::{Table, number};
+use super::warm_up::WarmUp;
+use super::{Figure, Pairing, Plan, Target, record};
+use crate::program::run;
+use crate::topics;
+use crate::wire::Connection;
+use std::process::Command;
+
+/// The limit on the end-to-end p99 in the search for the highest rate.
+pub(super) const P99_LIMIT_MS: f64 = 25.0;
+
+/// Seconds at the start of each run that are not measured, in which the clients connect.
+const LEAD_IN_SECONDS: u64 = 2;
+
+const BACKLOG_TOPIC: &str = "backlog";
+const END_TO_END_P99: &str = "/delivered/1";
+
+/// Topic configs under which each partition deletes a segment every few seconds.
+const DELETING: [(&str, &str); 2] = [("segment.bytes", "4194304"), ("retention.bytes", "4194304")];
+
+/// A load at a fixed rate.
+#[derive(Clone, Copy)]
+pub(super) struct Scenario {
+    /// The name for `--loads`, and of the topic.
+    pub(super) name: &'static str,
+    title: &'static str,
+    partitions: i32,
+    /// Records per second of all producers together.
+    rate: u32,
+    producers: u32,
+    variant: Variant,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Variant {
+    Plain,
+    Retention,
+    Backlog,
+    Search,
+}
+
+const fn plain(name: &'static str, title: &'static str, partitions: i32, rate: u32) -> Scenario {
+    Scenario { name, title, partitions, rate, producers: 1, variant: Variant::Plain }
+}
+
+const WARM_UP: Scenario = plain("warm-up", "", 100, 20_000);
+
+/// The scenarios without TLS.
+pub(super) const PLAINTEXT: &[Scenario] = &[
+    plain("fixed-10", "10 partitions, 10,000 records/s", 10, 10_000),
+    plain("fixed-100", "100 partitions, 20,000 records/s", 100, 20_000),
+    Scenario {
+        producers: 50,
+        ..plain("fixed-producers", "100 partitions, 5,000 records/s from 50 producers", 100, 5_000)
+    },
+    Scenario {
+        variant: Variant::Retention,
+        ..plain("fixed-retention", "10 partitions, 20,000 records/s, retention deleting", 10, 20_000)
+    },
+    Scenario {
+        variant: Variant::Backlog,
+        ..plain("fixed-backlog", "100 partitions, 10,000 records/s, beside a backlog read", 100, 10_000)
+    },
+    Scenario { variant: Variant::Search, ..plain("fixed-search", "100 partitions, rising rate", 100, 0) },
+    plain("fixed-1000", "1,000 partitions, 10,000 records/s", 1_000, 10_000),
+    plain("fixed-5000", "5,000 partitions, 2,000 records/s", 5_000, 2_000),
+];
+
+/// The scenarios over TLS.
+pub(super) const TLS: &[Scenario] =
+    &[plain("fixed-tls", "100 partitions, 20,000 records/s, TLS", 100, 20_000)];
+
+/// Warms up both sides and the clients, then measures each selected scenario on the sides in turn.
+pub(super) fn compare(
+    security: Security,
+    scenarios: &[Scenario],
+    plan: &Plan,
+    table: &mut Table,
+    say: &mut impl FnMut(&str),
+) {
+    let mut sides = plan.start_sides(1, security);
+    let mut clients = Clients::start();
+    for side in &mut sides {
+        if !warm_up(&mut clients, side, plan, say) {
+            table.note(format!("{} was still getting faster at the end of its warm-up.", side.kind()));
+        }
+    }
+    for scenario in scenarios.iter().filter(|scenario| plan.selects(scenario.name)) {
+        sides.iter_mut().for_each(|side| scenario.create(side, plan));
+        for round in 1..=plan.rounds {
+            for side in &mut sides {
+                let figures = match scenario.variant {
+                    Variant::Search => vec![scenario.search(&mut clients, side, plan, table, say)],
+                    _ => scenario.figures(&scenario.run(&mut clients, side, plan), plan),
+                };
+                record(table, round, (Pairing::Defaults, side.kind()), figures, say);
+            }
+        }
+        sides.iter_mut().for_each(|side| scenario.delete(side));
+    }
+}
+
+/// Runs a load until the CPU time of the broker and the clients has stopped falling. Returns whether it has.
+fn warm_up(clients: &mut Clients, side: &mut Side, plan: &Plan, say: &mut impl FnMut(&str)) -> bool {
+    WARM_UP.create(side, plan);
+    let (rule, kind, mut speeds) = (WarmUp::Short, side.kind(), Vec::new());
+    // chronik is the second side, so the clients are warm, and only its WAL has to grow.
+    let is_warm =
+        |speeds: &[f64]| if kind == Kind::Chronik { speeds.len() == 2 } else { rule.is_warm(speeds) };
+    while speeds.len() < rule.runs_max() && !is_warm(&speeds) {
+        let measurement = WARM_UP.run(clients, side, plan);
+        let cpu_seconds = measurement.broker_cpu_seconds + measurement.client_cpu_seconds;
+        say(&format!("{kind}: warming up: {} s of CPU time", number(cpu_seconds)));
+        speeds.push(cpu_seconds.recip());
+    }
+    WARM_UP.delete(side);
+    is_warm(&speeds)
+}
+
+impl Scenario {
+    fn create(&self, side: &mut Side, plan: &Plan) {
+        side.create(
+            self.name,
+            self.partitions,
+            if self.variant == Variant::Retention { &DELETING } else { &[] },
+        );
+        if self.variant == Variant::Backlog {
+            side.create(BACKLOG_TOPIC, 6, &[]);
+            let records = plan.restart_bytes / 1024;
+            side.bench(BACKLOG_TOPIC, &format!("--client native -c 4000 -s 1024 -w 0s -d 600s -n {records}"));
+        }
+        settle(side);
+    }
+
+    fn delete(&self, side: &mut Side) {
+        let mut connection = Connection::open(&side.addresses()[0]);
+        topics::delete(&mut connection, self.name);
+        if self.variant == Variant::Backlog {
+            topics::delete(&mut connection, BACKLOG_TOPIC);
+        }
+        settle(side);
+    }
+
+    fn run(&self, clients: &mut Clients, side: &mut Side, plan: &Plan) -> Measurement {
+        let mut settings = vec![
+            format!("topic={}", self.name),
+            format!("rate={}", self.rate),
+            format!("producers={}", self.producers),
+            format!("warmup={LEAD_IN_SECONDS}"),
+            format!("seconds={}", plan.load.as_secs()),
+        ];
+        settings.extend((self.variant == Variant::Backlog).then(|| format!("backlog={BACKLOG_TOPIC}")));
+        let measurement = clients.run(side, &settings);
+        settle(side);
+        measurement
+    }
+
+    fn search(
+        &self,
+        clients: &mut Clients,
+        side: &mut Side,
+        plan: &Plan,
+        table: &mut Table,
+        say: &mut impl FnMut(&str),
+    ) -> Figure {
+        let mut is_saturated = false;
+        let rate = search::highest_rate(|rate| {
+            let measurement = Self { rate, ..*self }.run(clients, side, plan);
+            let p99_ms = at(&measurement.report, END_TO_END_P99);
+            say(&format!("{}: {rate} records/s: end-to-end p99 {} ms", side.kind(), number(p99_ms)));
+            table.chart.add(side.kind(), rate, p99_ms);
+            is_saturated = measurement.machine.is_saturated();
+            p99_ms < P99_LIMIT_MS
+        });
+        // A search writes many gigabytes.
+        self.delete(side);
+        self.create(side, plan);
+        let measure = "highest rate with an end-to-end p99 below 25 ms";
+        Figure { is_saturated, ..Figure::new(self.title, measure, "records/s", rate.into()) }
+            .aims(Target::AtLeast(2.0))
+    }
+
+    fn figures(&self, measurement: &Measurement, plan: &Plan) -> Vec<Figure> {
+        let Measurement { report, broker_cpu_seconds, client_cpu_seconds, machine } = measurement;
+        let figure = |measure, unit, value| Figure::new(self.title, measure, unit, value);
+        let latency = |measure, path| Figure {
+            is_saturated: machine.is_saturated(),
+            ..figure(measure, "ms", at(report, path))
+        };
+        let million_records = f64::from(self.rate) * plan.load.as_secs_f64() / 1e6;
+        let mut figures = vec![
+            latency("end-to-end p50", "/delivered/0"),
+            latency("end-to-end p99", END_TO_END_P99),
+            latency("end-to-end p99.9", "/delivered/2"),
+            latency("produce p99", "/acknowledged/1"),
+            figure("broker CPU per record", "µs", broker_cpu_seconds / million_records),
+            figure("client CPU per record", "µs", client_cpu_seconds / million_records),
+            figure("steal time", "%", machine.steal),
+        ];
+        if self.variant == Variant::Backlog {
+            figures.push(figure("backlog read rate", "MB/s", at(report, "/backlog_megabytes_per_second")));
+        }
+        figures
+    }
+}
+
+/// Waits for a side's background work, so that it does not disturb the next run.
+fn settle(side: &mut Side) {
+    side.wait_until_idle();
+    run("sync", &mut Command::new("sync"));
+}

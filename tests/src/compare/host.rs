@@ -1,0 +1,57 @@
+//! The CPU use of the whole machine, which tells whether a latency was measured on a saturated one.
+
+/// Share of all cores, including stolen time, from which threads often wait for a core.
+const SATURATED_PERCENT: f64 = 85.0;
+
+/// The machine's CPU time since boot, in clock ticks.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CpuTimes {
+    total: f64,
+    idle: f64,
+    steal: f64,
+}
+
+/// The CPU use during a run, in percent of all cores.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct CpuUse {
+    pub(super) busy: f64,
+    /// The time in which the host ran something else although this machine had work.
+    pub(super) steal: f64,
+}
+
+impl CpuTimes {
+    pub(super) fn now() -> Self {
+        Self::parse(&std::fs::read_to_string("/proc/stat").expect("Linux has /proc/stat"))
+    }
+
+    fn parse(stat: &str) -> Self {
+        // user, nice, system, idle, iowait, irq, softirq, steal
+        let ticks: Vec<f64> =
+            stat.split_whitespace().skip(1).take(8).map(|field| field.parse().expect("a number")).collect();
+        Self { total: ticks.iter().sum(), idle: ticks[3] + ticks[4], steal: ticks[7] }
+    }
+
+    pub(super) fn since(self, before: Self) -> CpuUse {
+        let percent = |ticks: f64| ticks * 100.0 / (self.total - before.total).max(1.0);
+        CpuUse { busy: 100.0 - percent(self.idle - before.idle), steal: percent(self.steal - before.steal) }
+    }
+}
+
+impl CpuUse {
+    pub(super) fn is_saturated(self) -> bool {
+        self.busy >= SATURATED_PERCENT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stolen_time_counts_as_busy_and_waiting_for_the_disk_does_not() {
+        let before = CpuTimes::parse("cpu  10 0 10 10 10 0 0 10 0 0\ncpu0 1");
+        let used = CpuTimes::parse("cpu  60 0 30 15 15 0 0 30 0 0\ncpu0 1").since(before);
+        assert_eq!(used, CpuUse { busy: 90.0, steal: 20.0 });
+        assert!(used.is_saturated());
+    }
+}
