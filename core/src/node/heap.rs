@@ -3,6 +3,8 @@
 //! Each thread allocates from its own arena. `malloc_trim` releases the free pages between allocations, but
 //! not those at the end of a thread's arena. Only `free` releases those, once they exceed the trim threshold.
 //!
+//! mimalloc saves CPU time only with huge pages, with which 32 idle shards need 123 MiB instead of 33 MiB.
+//!
 //! Invariant: after a trim, an arena keeps less than [`TRIM_THRESHOLD_BYTES`] of free memory.
 
 /// Amount of free memory at the end of an arena that `free` releases. Unless this is set, glibc raises it

@@ -49,12 +49,11 @@ mod rest;
 mod step;
 mod tick;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::hash::{BuildHasherDefault, Hasher};
+use std::collections::{BTreeSet, VecDeque};
 
 use chronik_wal::entry::{GroupState, LogStart};
 use chronik_wal::tail::{LogPosition, Tail};
-use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftIndex, Term, WalWriteNumber};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, RaftGroupMap, RaftIndex, Term, WalWriteNumber};
 use raft::eraftpb::ConfState;
 
 pub use load::{GroupInit, NewGroup};
@@ -127,7 +126,7 @@ pub struct Driver {
     slots: Vec<Option<Group>>,
     free_slots: Vec<usize>,
     /// Slot of each group. Used only for lookups and never iterated, because its order is random.
-    by_id: HashMap<RaftGroupId, usize, BuildHasherDefault<GroupIdHasher>>,
+    by_id: RaftGroupMap<usize>,
     /// Groups to visit, in the order of their events. Each group appears at most once.
     dirty: VecDeque<usize>,
     /// Slots of the groups that are awake, which means that they tick.
@@ -167,27 +166,6 @@ pub struct Driver {
     counters: DriverCounters,
 }
 
-/// Hashes a Raft group id with one multiplication. The ids are consecutive numbers from the controller, so
-/// they need no protection against chosen collisions.
-#[derive(Default)]
-struct GroupIdHasher(u64);
-
-impl Hasher for GroupIdHasher {
-    fn write(&mut self, _: &[u8]) {
-        unreachable!("a Raft group id is one u64");
-    }
-
-    fn write_u64(&mut self, id: u64) {
-        // The table uses both ends of the hash, and the ids of one shard may share their low bits.
-        let product = id as u128 * 0x9e37_79b9_7f4a_7c15;
-        self.0 = product as u64 ^ (product >> 64) as u64;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
 impl Driver {
     /// Creates a driver without groups.
     #[must_use]
@@ -198,7 +176,7 @@ impl Driver {
             logger: crate::log::raft_logger(),
             slots: Vec::new(),
             free_slots: Vec::new(),
-            by_id: HashMap::default(),
+            by_id: RaftGroupMap::default(),
             dirty: VecDeque::new(),
             awake: BTreeSet::new(),
             fresh: BTreeSet::new(),

@@ -79,7 +79,7 @@ impl Driver {
             let (low, high, bytes_max) = (range.low, range.high, range.bytes_max);
             out.fetches.push(EntryFetch { group: group.id, low, high, bytes_max });
         }
-        if group.is_sole_voter() {
+        if group.node.raft.state != StateRole::Leader && group.is_sole_voter() {
             group.campaign();
         }
         group.note_members_settled();

@@ -194,7 +194,12 @@ impl Group {
         let raft = &self.node.raft;
         let term = Term(raft.term);
         match raft.state {
-            StateRole::Leader if raft.apply_to_current_term() => Leadership::Leader { term },
+            // The first condition saves a lookup in the log.
+            StateRole::Leader
+                if self.told == Some(Leadership::Leader { term }) || raft.apply_to_current_term() =>
+            {
+                Leadership::Leader { term }
+            }
             StateRole::Leader => Leadership::Elected { term },
             _ if raft.leader_id != raft::INVALID_ID => {
                 Leadership::Follower { leader: PeerId(raft.leader_id), term }
@@ -254,7 +259,7 @@ impl Group {
 
     /// Returns whether this replica is the only member. Such a group never ticks.
     pub(crate) fn is_only_member(&self) -> bool {
-        self.is_sole_voter() && self.node.raft.prs().iter().len() == 1
+        self.node.raft.prs().iter().len() == 1 && self.node.raft.promotable()
     }
 
     /// Returns whether this replica is the only voter, and therefore a quorum by itself. In a joint
@@ -324,6 +329,9 @@ impl Group {
         let expected = self.last_index();
         let mut chunk = Vec::new();
         let mut chunk_bytes = 0;
+        if self.pending_bytes <= self.size_per_message_max {
+            chunk = std::mem::take(&mut self.pending);
+        }
         for entry in std::mem::take(&mut self.pending) {
             if !chunk.is_empty() && chunk_bytes + entry.data.len() > self.size_per_message_max {
                 self.step_proposals(std::mem::take(&mut chunk));

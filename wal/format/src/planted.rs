@@ -189,6 +189,10 @@ pub enum Bug {
     DeletesWithoutOwnership,
     /// A restore does not exclude the objects of a history that was abandoned.
     AbandonedHistoryRestored,
+    /// A replica that loses its leadership does not mark its consumers.
+    LeaderChangeNotMarked,
+    /// An acknowledgement before the commit does not mark the partition's consumers.
+    EarlyAckNotMarked,
 }
 
 #[cfg(debug_assertions)]

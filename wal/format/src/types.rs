@@ -3,7 +3,9 @@
 //! Shared by all dependent crates. The only logic here is checked arithmetic and conversion. These types are
 //! never converted with `as`: each meaningful conversion is a named method.
 
+use std::collections::HashMap;
 use std::fmt;
+use std::hash::{BuildHasherDefault, Hasher};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
@@ -71,6 +73,30 @@ number! {
 impl RaftGroupId {
     /// The Raft group of the metadata log, on shard 0.
     pub const METADATA: RaftGroupId = RaftGroupId(0);
+}
+
+/// A hash map by Raft group, for lookups on the hot path. Its order is arbitrary.
+pub type RaftGroupMap<V> = HashMap<RaftGroupId, V, BuildHasherDefault<GroupIdHasher>>;
+
+/// Hashes a Raft group id with one multiplication. The ids are consecutive numbers from the controller, so
+/// they need no protection against chosen collisions.
+#[derive(Debug, Default)]
+pub struct GroupIdHasher(u64);
+
+impl Hasher for GroupIdHasher {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("a Raft group id is one u64");
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        // The table uses both ends of the hash, and the ids of one shard may share their low bits.
+        let product = id as u128 * 0x9e37_79b9_7f4a_7c15;
+        self.0 = product as u64 ^ (product >> 64) as u64;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 impl RaftIndex {

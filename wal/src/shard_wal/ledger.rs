@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::GroupState;
-use crate::types::{RaftGroupId, RaftIndex, WalSeq, WalWriteNumber};
+use crate::types::{RaftGroupId, RaftGroupMap, RaftIndex, WalSeq, WalWriteNumber};
 
 /// The live data of one segment.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ struct Track {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
     segments: BTreeMap<WalSeq, Held>,
-    groups: BTreeMap<RaftGroupId, Track>,
+    groups: RaftGroupMap<Track>,
 }
 
 impl Ledger {

@@ -29,6 +29,9 @@ use crate::types::{KafkaOffset, RaftIndex, Term};
 /// estimate within a factor of two.
 pub const ENTRY_OVERHEAD_BYTES: usize = size_of::<LogEntry>() + 64;
 
+/// Number of newest entries that a search tries one by one.
+const NEWEST_SCANNED: usize = 4;
+
 /// A position between two entries of a Raft log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogPosition {
@@ -56,6 +59,8 @@ pub enum TailRead {
 pub struct Tail {
     start: LogPosition,
     entries: VecDeque<LogEntry>,
+    /// The offset after the last entry. Reading it from that batch would miss the CPU cache.
+    next_offset: KafkaOffset,
     released: RaftIndex,
     bytes: usize,
 }
@@ -65,7 +70,13 @@ impl Tail {
     /// Raft log.
     #[must_use]
     pub fn new(start: LogPosition) -> Self {
-        Self { start, entries: VecDeque::new(), released: start.index, bytes: 0 }
+        Self {
+            start,
+            entries: VecDeque::new(),
+            next_offset: start.next_offset,
+            released: start.index,
+            bytes: 0,
+        }
     }
 
     /// Appends an entry. Existing entries at or above its index are removed first, because Raft has replaced
@@ -84,6 +95,7 @@ impl Tail {
             assert_eq!(entry.base_offset, self.next_offset(), "only batches move the offset");
         }
         self.bytes += cost(&entry);
+        self.next_offset = entry.next_offset();
         self.entries.push_back(entry);
     }
 
@@ -93,6 +105,7 @@ impl Tail {
         let keep = self.slot(index).expect("the entry is in the tail");
         self.bytes -= self.entries.range(keep..).map(cost).sum::<usize>();
         self.entries.truncate(keep);
+        self.next_offset = self.entries.back().map_or(self.start.next_offset, LogEntry::next_offset);
     }
 
     /// Removes all entries and continues after `start`. Called when a snapshot is installed.
@@ -127,7 +140,7 @@ impl Tail {
     /// Index of the last entry of the log.
     #[must_use]
     pub fn last_index(&self) -> RaftIndex {
-        self.entries.back().map_or(self.start.index, |entry| entry.index)
+        RaftIndex(self.start.index.0 + self.entries.len() as u64)
     }
 
     /// Term of the last entry of the log.
@@ -145,13 +158,16 @@ impl Tail {
     /// The offset after the last entry, which is the base offset of the next batch.
     #[must_use]
     pub fn next_offset(&self) -> KafkaOffset {
-        self.entries.back().map_or(self.start.next_offset, LogEntry::next_offset)
+        self.next_offset
     }
 
     /// Returns the offset after the entry at `index`, which may be the entry just before the tail. Returns
     /// `None` for any other index outside the tail.
     #[must_use]
     pub fn next_offset_after(&self, index: RaftIndex) -> Option<KafkaOffset> {
+        if index == self.last_index() {
+            return Some(self.next_offset);
+        }
         if index == self.start.index {
             return Some(self.start.next_offset);
         }
@@ -217,7 +233,7 @@ impl Tail {
         if from < self.first_offset() {
             return TailRead::BelowTail;
         }
-        let first = self.entries.partition_point(|entry| entry.next_offset() <= from);
+        let first = self.count_below(from);
         let mut batches = Vec::new();
         let mut taken_bytes = 0usize;
         let mut next = from;
@@ -243,7 +259,7 @@ impl Tail {
     /// counting once it reaches `enough`.
     #[must_use]
     pub fn bytes_between(&self, from: KafkaOffset, below: KafkaOffset, enough: u64) -> u64 {
-        let first = self.entries.partition_point(|entry| entry.next_offset() <= from);
+        let first = self.count_below(from);
         let mut bytes = 0;
         for entry in self.entries.range(first..).filter(|entry| entry.kind == EntryKind::Batch) {
             if bytes >= enough || entry.next_offset() > below {
@@ -261,7 +277,7 @@ impl Tail {
         if offset < self.first_offset() {
             return None;
         }
-        let below = self.entries.partition_point(|entry| entry.next_offset() <= offset);
+        let below = self.count_below(offset);
         let Some(last) = below.checked_sub(1) else { return Some(self.start) };
         let entry = &self.entries[last];
         Some(LogPosition { index: entry.index, term: entry.term, next_offset: entry.next_offset() })
@@ -306,6 +322,17 @@ impl Tail {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the number of entries that end at or below `offset`. It looks at the newest entries first, where
+    /// most consumers are, and reads at most one batch.
+    fn count_below(&self, offset: KafkaOffset) -> usize {
+        let has_begun = |entry: &LogEntry| entry.base_offset <= offset;
+        let begun = match self.entries.iter().rev().take(NEWEST_SCANNED).position(has_begun) {
+            Some(later) => self.entries.len() - later,
+            None => self.entries.partition_point(has_begun),
+        };
+        begun - usize::from(begun > 0 && self.entries[begun - 1].next_offset() > offset)
     }
 
     fn offset_of(&self, index: RaftIndex) -> usize {

@@ -87,8 +87,8 @@ impl ClientRequests {
         applied: bool,
     ) {
         let wanted = context.required_in_sync(group);
-        let quorum = context.voter_count(group) / 2 + 1;
-        if !applied || wanted <= quorum || self.holder_count(context, group, waiter.index) >= wanted {
+        let is_quorum_enough = wanted <= 1 || wanted <= context.voter_count(group) / 2 + 1;
+        if !applied || is_quorum_enough || self.holder_count(context, group, waiter.index) >= wanted {
             return self.produce_decided(context, group, waiter.who, applied);
         }
         if let Some(partition) = context.partitions.get_mut(&group) {

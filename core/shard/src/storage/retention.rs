@@ -28,15 +28,14 @@ impl Storage {
         let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
         // If the disk is low on space, unlink the files without waiting for `file.delete.delay.ms`.
         let due_ms = if context.space.is_low() { u64::MAX } else { now_ms };
-        for group in &groups {
-            let job = context.partitions.get_mut(group).and_then(|partition| partition.files.tick(due_ms));
-            if let Some(job) = job {
-                let job = self.with_pool(context, job);
-                context.start_job(JobOwner::Deleted, Job::File(job));
-            }
-            if context.serves() {
-                self.spill_producers(context, *group);
-            }
+        let unlinks: Vec<_> =
+            context.partitions.values_mut().filter_map(|partition| partition.files.tick(due_ms)).collect();
+        for job in unlinks {
+            let job = self.with_pool(context, job);
+            context.start_job(JobOwner::Deleted, Job::File(job));
+        }
+        if context.serves() {
+            groups.iter().for_each(|group| self.spill_producers(context, *group));
         }
         count_producers(context);
         self.release_set_aside(context);
