@@ -171,9 +171,18 @@ impl OutQueue {
 /// # Errors
 /// Any socket error other than "would block".
 pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usize> {
+    send_up_to(socket, queue, usize::MAX)
+}
+
+/// Like [`send_some`], but stops after `bytes_max` bytes. Only `sendfile`, which copies nothing, may exceed them.
+pub(super) fn send_up_to(
+    socket: BorrowedFd<'_>,
+    queue: &mut OutQueue,
+    bytes_max: usize,
+) -> io::Result<usize> {
     let mut total = 0;
-    while !queue.is_empty() {
-        let (offered, outcome) = offer(socket, queue);
+    while !queue.is_empty() && total < bytes_max {
+        let (offered, outcome) = offer(socket, queue, bytes_max - total);
         let sent = match outcome {
             Ok(sent) => sent,
             Err(Errno::INTR) => continue,
@@ -190,7 +199,7 @@ pub fn send_some(socket: BorrowedFd<'_>, queue: &mut OutQueue) -> io::Result<usi
 }
 
 /// Makes one system call. Returns how many bytes were offered and how many the kernel accepted.
-fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result<usize>) {
+fn offer(socket: BorrowedFd<'_>, queue: &OutQueue, bytes_max: usize) -> (usize, rustix::io::Result<usize>) {
     let mut flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
     let first = queue.first();
     if let Some(outcome) = offer_from_file(socket, queue) {
@@ -199,6 +208,7 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result
     // Most responses are a single small slice. For such a slice, the overhead of a vectored write exceeds the
     // cost of sending the bytes.
     if queue.slices.len() == 1 {
+        let first = &first[..first.len().min(bytes_max)];
         return (first.len(), send(socket, first, flags));
     }
     let mut count = queue.slices.len().min(SLICES_PER_CALL);
@@ -208,11 +218,12 @@ fn offer(socket: BorrowedFd<'_>, queue: &OutQueue) -> (usize, rustix::io::Result
     }
     let mut slices = [IoSlice::new(&[]); SLICES_PER_CALL];
     let slices = &mut slices[..count];
-    slices.iter_mut().zip(&queue.slices).for_each(|(slot, slice)| *slot = IoSlice::new(slice));
-    (
-        slices.iter().map(|slice| slice.len()).sum(),
-        sendmsg(socket, slices, &mut SendAncillaryBuffer::default(), flags),
-    )
+    let mut offered = 0;
+    for (slot, slice) in slices.iter_mut().zip(&queue.slices) {
+        *slot = IoSlice::new(&slice[..slice.len().min(bytes_max - offered)]);
+        offered += slot.len();
+    }
+    (offered, sendmsg(socket, slices, &mut SendAncillaryBuffer::default(), flags))
 }
 
 /// Sends the first slice with `sendfile`. Returns `None` if the slice has to be copied instead.

@@ -34,6 +34,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use bytes::Bytes;
 
 use super::mapped::MappedLog;
+use crate::batch::peek;
 use crate::disk::{AlignedBuffer, BLOCK_BYTES, DiskFile};
 
 /// Minimum size of a read that bypasses the page cache. For a smaller read, waiting for the disk costs more
@@ -187,8 +188,12 @@ impl ReadBuffers {
             let range = &piece.loaded.range;
             let end = range.end.min(wanted.end);
             let at_hand = end.saturating_sub(wanted.start);
-            let is_enough = end == wanted.end || at_hand >= UNCACHED_READ_BYTES_MIN as u64;
-            piece.segment == segment && range.contains(&wanted.start) && is_enough
+            // A first batch that the piece cuts off would be read through the page cache.
+            let has_batch = || {
+                let header = peek(&piece.loaded.bytes[(wanted.start - range.start) as usize..]);
+                header.map_or(0, |info| info.size_bytes).max(UNCACHED_READ_BYTES_MIN) as u64 <= at_hand
+            };
+            piece.segment == segment && range.contains(&wanted.start) && (end == wanted.end || has_batch())
         })?;
         let loaded = ahead.pieces[place].loaded.clone();
         if loaded.range.end <= wanted.end {

@@ -20,7 +20,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 
 use super::socket::Socket;
-use super::writev::{OutQueue, send_some};
+use super::writev::{OutQueue, send_up_to};
 use tls::{HANDSHAKE_BYTES_MAX, RECORD_BYTES, Sealed};
 
 pub(crate) use tls::HANDSHAKE_RECORD;
@@ -36,6 +36,9 @@ mod tls;
 /// bytes takes a quarter of a millisecond, but many times longer with newly allocated memory on a busy
 /// machine.
 pub(crate) const BYTES_PER_YIELD: usize = 1 << 20;
+/// Bytes sent before other tasks may run. A produce request takes several loop iterations, and waits for this
+/// much of a large fetch response in each.
+const SEND_BYTES_PER_YIELD: usize = 256 << 10;
 /// Maximum number of bytes to encrypt per system call. It is small enough that the kernel is likely to accept
 /// all of them soon.
 const ENCRYPT_BYTES_PER_CALL: usize = 256 << 10;
@@ -240,8 +243,11 @@ impl Transport {
     /// Sends as much of the queue as the socket accepts. Returns the number of bytes removed from the queue.
     pub(crate) fn send(&self, queue: &mut OutQueue) -> io::Result<(usize, Sent)> {
         let Some(tls) = &self.tls else {
-            let sent = self.socket.with_descriptor(|descriptor| send_some(descriptor, queue))?;
-            return Ok((sent, if queue.is_empty() { Sent::All } else { Sent::Full }));
+            let sent = self
+                .socket
+                .with_descriptor(|descriptor| send_up_to(descriptor, queue, SEND_BYTES_PER_YIELD))?;
+            let unfinished = if sent >= SEND_BYTES_PER_YIELD { Sent::Turn } else { Sent::Full };
+            return Ok((sent, if queue.is_empty() { Sent::All } else { unfinished }));
         };
         let mut tls = tls.borrow_mut();
         let mut taken = 0;
@@ -261,7 +267,7 @@ impl Transport {
                 // failed.
                 return Err(io::ErrorKind::NotConnected.into());
             }
-            if taken >= BYTES_PER_YIELD {
+            if taken >= SEND_BYTES_PER_YIELD {
                 return Ok((taken, Sent::Turn));
             }
             taken += self.encrypt_and_send(&mut tls, queue)?;

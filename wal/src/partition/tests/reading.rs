@@ -200,6 +200,24 @@ fn large_uncached_reads_bypass_the_page_cache_twice() {
 }
 
 #[test]
+fn a_batch_that_the_read_ahead_cuts_off_still_bypasses_the_page_cache() {
+    for batch_bytes in [300_000, 420_000, 560_000, 720_000, 900_000] {
+        let (mut rig, mut maker) = (Rig::new(SimDisk::new(1)), Maker::new());
+        rig.policy.segment_bytes = 64 << 20;
+        rig.append(&(0..8).map(|_| maker.batch(1, batch_bytes)).collect::<Vec<_>>());
+        let segment = &rig.log.segments[0];
+        let map = rig.store.cache.map(&*rig.disk, &segment.files, segment.shape.log_bytes, true).unwrap();
+        let mapped = map.hold(0..segment.shape.log_bytes as usize).as_ref().as_ptr_range();
+        let mut next = 0;
+        while let Some(read) = rig.try_read(next, 1 << 20, true).map(Result::unwrap) {
+            assert!(!mapped.contains(&read.data.as_ptr()), "batch {next} of {batch_bytes} bytes");
+            next = read.next_offset.0;
+        }
+        assert_eq!(next, 8);
+    }
+}
+
+#[test]
 fn large_reads_of_a_real_file_return_the_written_data() {
     let (store, _guard) = on_disk();
     large_reads(Rig::at(Arc::new(crate::disk::OsDisk), store));
