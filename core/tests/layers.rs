@@ -118,6 +118,7 @@ fn only_a_few_files_delete_data() {
         // The functions that take a reason, and the disks below them.
         "wal/src/disk/",
         "src/node/sparing_disk.rs",
+        "src/runtime/io_scheduler/disk.rs",
         "shard/src/remote/deletions.rs",
         // `store check --delete-orphans`.
         "src/store_command/check.rs",

@@ -273,11 +273,11 @@ fn planted_bugs_of_transactions_are_found() {
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
-        (Bug::MarkerNotAwaited, 3, 129),
-        (Bug::StableOffsetAhead, 3, 13),
+        (Bug::MarkerNotAwaited, 3, 169),
+        (Bug::StableOffsetAhead, 3, 14),
         (Bug::ZombieAdmitted, 3, 0),
         (Bug::AbortedOffsetsCount, 1, 2),
-        (Bug::OpenCompacted, 1, 152),
+        (Bug::OpenCompacted, 1, 154),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -304,7 +304,7 @@ fn planted_bugs_of_producer_state_are_found() {
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
-        (Bug::AbortedForgotten, 3, 13),
+        (Bug::AbortedForgotten, 3, 15),
         (Bug::CatchUpStateLost, 3, 10),
         (Bug::ProducersEvicted, 1, 0),
         (Bug::ProducerStateCut, 1, 1),
@@ -312,6 +312,22 @@ fn planted_bugs_of_producer_state_are_found() {
     ];
     for (bug, nodes, first) in bugs {
         find_planted(Planted::Within(bug), first, |seed| RunPlan::mixed(seed, nodes));
+    }
+}
+
+/// Missed marks, after which a fetch would skip a partition that has changed.
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_fetch_marks_are_found() {
+    use chronik_tests::sim::{Bug, Caching, Planted};
+    for (bug, nodes, first) in [(Bug::LeaderChangeNotMarked, 3, 0), (Bug::EarlyAckNotMarked, 1, 0)] {
+        let caching = Some(Caching::Lossless);
+        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+            watches: true,
+            caching,
+            ..RunPlan::mixed(seed, nodes)
+        });
     }
 }
 
@@ -324,10 +340,10 @@ fn planted_bugs_of_direct_writes_are_found() {
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
-        (Bug::PlacedUnchecked, 305),
+        (Bug::PlacedUnchecked, 605),
         (Bug::PlacedNotSynced, 1),
         (Bug::PlacedCutOff, 1),
-        (Bug::PlacedLeftBehind, 150),
+        (Bug::PlacedLeftBehind, 215),
     ];
     let find = |(bug, first): (Bug, u64)| {
         find_planted(Planted::Within(bug), first, |seed| RunPlan { places: true, ..RunPlan::random(seed) });
@@ -354,14 +370,14 @@ fn planted_bugs_of_clusters_are_found() {
     // suite fast.
     let bugs = [
         (Planted::WipedVotes, 4_001),
-        (Planted::DurableBeforeWrite, 99),
+        (Planted::DurableBeforeWrite, 132),
         (Planted::Within(Bug::HardStateDropped), 2),
         (Planted::Within(Bug::TruncationSkipped), 2),
         (Planted::Within(Bug::ProducersForgotten), 0),
-        (Planted::Within(Bug::QuorumUnchecked), 292),
+        (Planted::Within(Bug::QuorumUnchecked), 371),
         (Planted::Within(Bug::WaiterByIndex), 9),
         (Planted::Within(Bug::TrimmedAlone), 7),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 311),
+        (Planted::Within(Bug::TombstoneRemovedEarly), 611),
     ];
     let find = |(planted, first): (Planted, u64)| {
         // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
@@ -427,16 +443,16 @@ fn planted_bugs_of_write_caching_are_found() {
     // suite fast.
     let bugs = [
         (Bug::EarlyByMajority, 0),
-        (Bug::CachedCountsAsMatched, 1),
-        (Bug::CachedInOldTerm, 2),
-        (Bug::EarlyAfterChange, 1),
-        (Bug::AcknowledgedBeforeCached, 19),
+        (Bug::CachedCountsAsMatched, 3),
+        (Bug::CachedInOldTerm, 217),
+        (Bug::EarlyAfterChange, 2),
+        (Bug::AcknowledgedBeforeCached, 39),
         (Bug::CachedBehindGap, 79),
-        (Bug::CacheOverwritten, 81),
-        (Bug::StaleCacheReplayed, 2),
+        (Bug::CacheOverwritten, 209),
+        (Bug::StaleCacheReplayed, 4),
         (Bug::TransactionAcknowledgedEarly, 1),
-        (Bug::LatestBehindAcknowledged, 12),
-        (Bug::CacheWindowUnbounded, 44),
+        (Bug::LatestBehindAcknowledged, 14),
+        (Bug::CacheWindowUnbounded, 65),
     ];
     let find = |(bug, first): (Bug, u64)| {
         // This bug is detected by the model, which knows the latest offset that a client may expect. The
@@ -456,7 +472,7 @@ fn planted_bugs_of_authorization_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
-    let bugs = [(Bug::RightsOutlived, 29), (Bug::RightsOutliveImage, 96)];
+    let bugs = [(Bug::RightsOutlived, 35), (Bug::RightsOutliveImage, 104)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
@@ -487,7 +503,7 @@ fn planted_bugs_of_groups_are_found() {
         streams: true,
         ..RunPlan::random(seed)
     });
-    find_planted(Planted::Within(Bug::ClaimsForgotten), 12, |seed| RunPlan {
+    find_planted(Planted::Within(Bug::ClaimsForgotten), 15, |seed| RunPlan {
         groups: true,
         migrates: true,
         ..RunPlan::random(seed)
@@ -505,27 +521,27 @@ fn planted_bugs_of_tiered_storage_are_found() {
     let bugs = [
         (Bug::ProposedBeforePut, 1, 1),
         (Bug::LocalStartAhead, 1, 1),
-        (Bug::AnyObjectCounts, 1, 8),
+        (Bug::AnyObjectCounts, 1, 9),
         (Bug::ExpiredByFirstOffset, 1, 2),
-        (Bug::ClearTakesWholeTerm, 1, 7),
+        (Bug::ClearTakesWholeTerm, 1, 9),
         (Bug::NoStartMarker, 1, 1),
         (Bug::ListNotInState, 1, 2),
         (Bug::LocalStartIsLogStart, 1, 2),
         (Bug::ListEntryAppliedTwice, 3, 10),
         (Bug::UploadsUnstable, 1, 13),
         (Bug::AbortsByMarkerOnly, 1, 13),
-        (Bug::TimeSearchLocalOnly, 1, 4),
-        (Bug::MissingIsOutOfRange, 1, 31),
-        (Bug::RemoteCacheUnbounded, 1, 13),
-        (Bug::BlockUnchecked, 1, 20),
+        (Bug::TimeSearchLocalOnly, 1, 13),
+        (Bug::MissingIsOutOfRange, 1, 49),
+        (Bug::RemoteCacheUnbounded, 1, 18),
+        (Bug::BlockUnchecked, 1, 31),
         (Bug::DroppedUnseen, 1, 13),
-        (Bug::DeletesProposed, 3, 4),
-        (Bug::UploadsToAnyStore, 1, 10),
-        (Bug::TombstoneDropped, 1, 12),
+        (Bug::DeletesProposed, 3, 9),
+        (Bug::UploadsToAnyStore, 1, 11),
+        (Bug::TombstoneDropped, 1, 18),
         (Bug::RestoreTrustsNewest, 1, 5),
-        (Bug::OrphanAboveList, 1, 8),
+        (Bug::OrphanAboveList, 1, 11),
         (Bug::UnreadableIsOrphan, 1, 3),
-        (Bug::BackupSweptEarly, 1, 13),
+        (Bug::BackupSweptEarly, 1, 78),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -584,7 +600,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
 fn planted_bugs_of_dead_letter_topics_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug has the seed that is known to detect it.
-    for (bug, first) in [(Bug::DeadLetterEarly, 18), (Bug::DeadLetterNotRepeated, 8)] {
+    for (bug, first) in [(Bug::DeadLetterEarly, 41), (Bug::DeadLetterNotRepeated, 9)] {
         find_planted(Planted::Within(bug), first, |seed| RunPlan {
             groups: true,
             dead_letters: true,

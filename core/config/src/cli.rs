@@ -269,6 +269,10 @@ pub struct StartArgs {
     /// already has.
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
+    /// Cores to run on, by number, such as 0-3,8. Each shard is pinned to one of them. Default: all cores
+    /// that the process may use.
+    #[arg(long, value_name = "LIST")]
+    pub cores: Option<String>,
     /// Memory budget of the node, such as 4GiB. Default: the cgroup's memory limit, otherwise the machine's
     /// memory.
     #[arg(long, value_name = "SIZE")]
@@ -438,6 +442,7 @@ settings! {
     "heartbeat_interval_ms" "--heartbeat-interval-ms" "CHRONIK_HEARTBEAT_INTERVAL_MS" heartbeat_interval_ms;
     "rack" "--rack" "CHRONIK_RACK" rack;
     "shards" "--shards" "CHRONIK_SHARDS" shards;
+    "cores" "--cores" "CHRONIK_CORES" cores;
     "memory" "--memory" "CHRONIK_MEMORY" memory;
     "disk_reserve" "--disk-reserve" "CHRONIK_DISK_RESERVE" disk_reserve;
     "segment_pool" "--segment-pool" "CHRONIK_SEGMENT_POOL" segment_pool;

@@ -1,6 +1,5 @@
 //! Write caching on one shard (core/docs/safety.md, rule 33). Creates the cache file, fills the cache,
-//! reports cached entries to leaders, and limits the rate of WAL writes that no producer is waiting for. Part
-//! of the [`Shard`].
+//! and reports cached entries to leaders. Part of the [`Shard`].
 //!
 //! Invariant: a batch is in the cache before its report or its acknowledgement is added to the outputs.
 
@@ -15,10 +14,6 @@ use chronik_wal::write_cache::CacheFile;
 use super::message::{CacheReport, PeerMessage};
 use super::{Job, JobOwner, Shard};
 
-/// Minimum interval between WAL writes that hold only cached batches. Each write costs as much CPU as a
-/// hundred small records.
-const WRITE_EVERY_MS: u64 = 1;
-
 /// Delay before a failed creation of the cache file is retried.
 const RETRY_MS: u64 = 10_000;
 
@@ -30,8 +25,6 @@ const NAMED_MAX: usize = 100;
 pub(super) struct Caching {
     /// The cache file is not created before this time (monotonic ms).
     create_from_ms: u64,
-    /// When the last WAL write began.
-    written_at_ms: u64,
     /// Raft groups for which this or another node has cached more entries in this step.
     advanced: Vec<RaftGroupId>,
 }
@@ -105,18 +98,6 @@ impl Shard {
                 self.caching.create_from_ms = self.context.now.mono_ms + RETRY_MS;
             }
         }
-    }
-
-    /// Returns when the next WAL write may start, if it is delayed.
-    pub(super) fn write_delayed_until_ms(&self) -> Option<u64> {
-        let (wal, until_ms) = (&self.context.wal, self.caching.written_at_ms + WRITE_EVERY_MS);
-        (self.context.now.mono_ms < until_ms && wal.in_flight().is_none() && wal.can_wait())
-            .then_some(until_ms)
-    }
-
-    /// Records that a WAL write starts now.
-    pub(super) fn write_started(&mut self) {
-        self.caching.written_at_ms = self.context.now.mono_ms;
     }
 
     /// Logs the partitions that may be missing records. Called when startup finds that the machine went down

@@ -12,7 +12,7 @@ use chronik_core_metadata::snapshot::Snapshot;
 use chronik_core_metadata::state::Change;
 use chronik_raft::eraftpb::MessageType;
 use chronik_wal::disk::Disk;
-use chronik_wal::partition::{FileDone, FileJob, FilesError, PoolLimits};
+use chronik_wal::partition::{FileDone, FileJob, FilesError, JobClass, PoolLimits};
 use chronik_wal::shard_wal::{TurnWrite, WalJob};
 use chronik_wal::tiered::{StoreError, StoreRequest, StoreResponse};
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, WalWriteNumber};
@@ -124,6 +124,18 @@ pub enum Job {
 }
 
 impl Job {
+    /// Returns the kind of this job, which selects its helper threads.
+    #[must_use]
+    pub fn class(&self) -> JobClass {
+        match self {
+            Self::File(job) => job.class(),
+            Self::Wal(_) => JobClass::Wal,
+            Self::Cache(_) => JobClass::Write,
+            Self::Block(_) => JobClass::Read,
+            Self::Open(_) | Self::FreeSpace(_) | Self::Letters(_) => JobClass::Request,
+        }
+    }
+
     /// Runs the job. Blocks the calling thread.
     #[must_use]
     pub fn run(self, disk: &dyn Disk) -> JobDone {

@@ -35,6 +35,7 @@
 
 mod caching;
 pub mod clients;
+mod commit_pacing;
 mod context;
 pub mod controller;
 pub(crate) mod coordinators;
@@ -71,6 +72,7 @@ use chronik_wal::types::{NodeId, RaftGroupId};
 
 use self::caching::Caching;
 use self::clients::{ClientRequests, MarkerAsker};
+use self::commit_pacing::CommitPacing;
 use self::context::ShardContext;
 use self::controller::ControllerHost;
 use self::coordinators::{AllCoordinators, Asker, MetadataWait};
@@ -107,6 +109,7 @@ pub struct Shard {
     watermarks: WatermarkQueries,
     creation: PartitionCreation,
     caching: Caching,
+    pacing: CommitPacing,
     /// The controller, which runs the metadata quorum. Shard 0 only.
     controller: Option<ControllerHost>,
     /// Seed for member ids. Different at each startup.
@@ -127,6 +130,8 @@ impl Shard {
             Event::Request { call, request } => self.request(call, request),
             Event::TurnDurable(turn) => {
                 self.context.wal.turn_done(turn);
+                self.pacing.write_done(now.mono_ms);
+                self.context.metrics.wal_writes_spaced.add(u64::from(self.pacing.interval_ms() > 0));
                 self.context.driver.on_durable(turn);
                 self.clients.turn_durable();
                 self.storage.turn_durable(&mut self.context, turn);

@@ -21,6 +21,7 @@
 
 use chronik_raft::driver::Room;
 
+use super::Shard;
 use super::context::ShardContext;
 
 /// Leaders are told to resume sending once 1/N of the budget is free, where N is this constant. This avoids a
@@ -44,6 +45,22 @@ pub(super) struct MemoryUse {
     pub(super) files_are_busy: bool,
     /// Whether a write to a partition's files found the disk full.
     pub(super) files_are_full: bool,
+}
+
+impl Shard {
+    /// Returns how far the shard's background writes are behind: 0 while they keep up, and 100 when clients
+    /// are about to wait for them.
+    #[must_use]
+    pub fn backlog_percent(&self) -> u64 {
+        let context = &self.context;
+        if self.waits_for_room() || !context.serves() || context.space.is_low() {
+            return 100;
+        }
+        // Write-behind keeps the tails at half the budget, and producers wait at three quarters.
+        let budget = context.limits.tail_bytes_max;
+        let excess = (context.driver.tail_bytes() as u64).saturating_sub(budget / 2);
+        (excess * 100 / (budget / 8).max(1)).max(context.wal.backlog_percent()).min(100)
+    }
 }
 
 impl ShardContext {

@@ -21,6 +21,7 @@ use chronik_wal::types::{KafkaOffset, LeaderEpoch, NodeId, PeerId, RaftGroupId, 
 use uuid::Uuid;
 
 use super::Event;
+use super::clients::fetch::Marks;
 use super::controller::elections::Election;
 use super::controller::{ControllerReply, ControllerRequest};
 use super::shares::ShareRequest;
@@ -486,17 +487,25 @@ pub enum Isolation {
     ReadCommitted,
 }
 
-/// The total bytes that all shards have found for one fetch request. With this total, a request that spans
-/// several shards completes under the same condition as a request on one shard. Each shard updates only its
-/// own contribution. The shard whose update makes the total reach `min_bytes` replies.
+/// The state that the parts of one fetch request share. With the total of the bytes that they have found, a
+/// request that spans several shards completes under the same condition as a request on one shard. The shard
+/// whose update makes the total reach `min_bytes` replies.
 #[derive(Clone, Debug, Default)]
-pub struct SharedFetchBytes(Arc<AtomicU64>);
+pub struct SharedFetch {
+    found_bytes: Arc<AtomicU64>,
+    /// The consumer's marks, if it skips unchanged partitions.
+    marks: Option<Arc<Marks>>,
+}
 
-impl SharedFetchBytes {
-    /// Changes one shard's contribution from `before` to `after` bytes, and returns the new total.
+impl SharedFetch {
+    pub(crate) fn watched(marks: Arc<Marks>) -> Self {
+        Self { found_bytes: Arc::default(), marks: Some(marks) }
+    }
+
+    /// Changes one part's contribution from `before` to `after` bytes, and returns the new total.
     pub(crate) fn change(&self, before: u64, after: u64) -> u64 {
         let change = after.wrapping_sub(before);
-        self.0.fetch_add(change, Ordering::AcqRel).wrapping_add(change)
+        self.found_bytes.fetch_add(change, Ordering::AcqRel).wrapping_add(change)
     }
 }
 
@@ -514,8 +523,27 @@ pub struct FetchSlice {
     pub isolation: Isolation,
     /// The partitions, in request order.
     pub items: Vec<FetchItem>,
-    /// The shared byte count, if other shards read for the same request.
-    pub elsewhere: Option<SharedFetchBytes>,
+    /// The state that is shared with the other parts of the request.
+    pub elsewhere: Option<SharedFetch>,
+}
+
+impl FetchSlice {
+    /// Returns whether the parts of the request have found `min_bytes` together.
+    #[must_use]
+    pub fn has_enough(&self) -> bool {
+        let found_bytes =
+            self.elsewhere.as_ref().map_or(0, |shared| shared.found_bytes.load(Ordering::Acquire));
+        found_bytes >= u64::from(self.min_bytes)
+    }
+
+    pub(crate) fn marks(&self) -> Option<&Arc<Marks>> {
+        self.elsewhere.as_ref()?.marks.as_ref()
+    }
+
+    /// Returns the marks that this part waits for, which it does if it has no partitions.
+    pub(crate) fn awaited_marks(&self) -> Option<&Arc<Marks>> {
+        self.marks().filter(|_| self.items.is_empty())
+    }
 }
 
 /// One partition of a fetch.
@@ -576,6 +604,11 @@ impl FetchOutcome {
             is_orphaned: false,
             preferred: None,
         }
+    }
+
+    /// Returns whether the client must act on this outcome, so that its fetch does not wait.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.error != ErrorCode::None || self.diverging.is_some() || self.preferred.is_some()
     }
 
     /// Returns the size of the records, in bytes.
@@ -691,6 +724,6 @@ pub struct PartitionSize {
     pub segment_count: u32,
 }
 
-// The former name, kept for existing callers.
+// The former names, kept for existing callers.
 #[doc(hidden)]
-pub use self::SharedFetchBytes as FoundElsewhere;
+pub use self::{SharedFetch as FoundElsewhere, SharedFetch as SharedFetchBytes};

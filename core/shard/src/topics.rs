@@ -291,8 +291,7 @@ impl Shard {
         self.replication.throttle_ends(&mut self.context, group);
         self.quorum_heard(group);
         self.clients.reject_verifications(&mut self.context, group);
-        let fetches = std::mem::take(&mut partition.fetch_waiters);
-        self.clients.partition_removed(&mut self.context, group, fetches);
+        self.clients.partition_removed(&mut self.context, &mut partition);
         self.storage.delete_replica(&mut self.context, group, partition, removal);
     }
 }

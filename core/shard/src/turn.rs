@@ -5,7 +5,8 @@
 //! timers, stalled produce ─▶ Raft ready ─▶ apply committed ─▶ coordinators, fetches ─▶ write-behind, recycling ─▶ WAL write
 //!                               ▲────────────── new proposals ───────────────┘
 //! ```
-//! Group commit needs no timer: while one WAL write is in flight, the data for the next one accumulates.
+//! Group commit needs no timer: while one WAL write is in flight, the data for the next one accumulates. Only
+//! write caching and throttling (`commit_pacing.rs`) delay a write.
 
 use chronik_core_metadata::image;
 use chronik_raft::driver::{DriverOutput, Installed, Outgoing};
@@ -28,6 +29,13 @@ const PASSES_MAX: usize = 8;
 /// Interval of the periodic tasks. A renamed file is unlinked at most this long after its deletion delay
 /// expires.
 const PERIODIC_TASKS_EVERY_MS: u64 = 1_000;
+
+/// Minimum interval between WAL writes that hold only cached batches. Each write costs as much CPU as a
+/// hundred small records.
+const CACHED_WRITE_EVERY_MS: u64 = 1;
+
+/// A WAL write of this size is not delayed for throttling, because cloud volumes count a larger one as several.
+const PACED_BYTES_MAX: usize = 256 << 10;
 
 impl Shard {
     /// Runs one shard step, which does the work that earlier events have triggered. Returns true if more work
@@ -96,7 +104,7 @@ impl Shard {
         if self.write_delayed_until_ms().is_none()
             && let Some(turn) = self.context.wal.start_turn()
         {
-            self.write_started();
+            self.pacing.written_at_ms = now.mono_ms;
             self.context.metrics.wal_bytes.add(turn.padded_len as u64);
             self.context.metrics.file_bytes.add(turn.placed_len() as u64);
             self.storage.placed(turn.placed_len());
@@ -114,7 +122,7 @@ impl Shard {
         let files = self.storage.write_behind_due_ms(&self.context);
         let recycling = self.storage.recycle_due_ms(&self.context);
         let compaction = self.storage.compaction_due_ms(&self.context);
-        let log = [self.wal_idle_ms(), self.context.wal.next_piece_ms(), self.context.measurement_due_ms()];
+        let log = [self.wal_idle_ms(), self.context.measurement_due_ms()];
         [
             timer,
             raft,
@@ -128,6 +136,18 @@ impl Shard {
         .chain(log)
         .flatten()
         .min()
+    }
+
+    /// Returns when the next WAL write may start, if it is delayed.
+    fn write_delayed_until_ms(&self) -> Option<u64> {
+        let wal = &self.context.wal;
+        if wal.in_flight().is_some() || !wal.has_pending() {
+            return None;
+        }
+        let paced_ms = if wal.pending_bytes() < PACED_BYTES_MAX { self.pacing.interval_ms() } else { 0 };
+        let cached_ms = if wal.can_wait() { CACHED_WRITE_EVERY_MS } else { 0 };
+        Some(self.pacing.written_at_ms + paced_ms.max(cached_ms))
+            .filter(|until_ms| self.context.now.mono_ms < *until_ms)
     }
 
     /// Returns when the WAL may need its next closing mark, or `None` if nothing was written since the last
@@ -321,6 +341,12 @@ impl Shard {
             let Some(partition) = self.context.partitions.get_mut(&group) else { return };
             let applied = partition.apply(entry, self.context.now.mono_ms, self.context.now.wall_ms);
             partition.take_waiters(entry.index, entry.term, &mut decided);
+            if let Applied::Batch(info) = &applied {
+                // A batch of a mirror topic may skip a vast number of offsets.
+                self.pacing.committed(
+                    info.next_offset().0.abs_diff(info.base_offset.0).min(entry.data.len() as u64),
+                );
+            }
             if let Applied::Marker { producer_id, commits } = applied {
                 // ORDER: a coordinator must see appends and markers in log order.
                 self.decide(group, std::mem::take(&mut decided));

@@ -196,6 +196,17 @@ fn shards(families: &mut Families, view: &NodeView, answers: &Answers) {
         "CPU time of the shard's thread. A rate of 1 per second is a fully used core.",
     );
     seconds_by_shard(families, view, |metrics| &metrics.busy_us);
+    families.counter(
+        "chronik_wal_spaced_writes_total",
+        "WAL writes that were spaced apart because a limit on CPU time or disk operations stalled the shard.",
+    );
+    by_shard(families, view, |metrics| &metrics.wal_writes_spaced);
+    families
+        .counter(
+            "chronik_background_io_wait_seconds_total",
+            "Time that background I/O has waited so that WAL writes stay fast, summed over all threads.",
+        )
+        .set_float(vec![], sum(view, |metrics| &metrics.background_wait_us) as f64 / 1e6);
     families.gauge("chronik_shard_leaders", "Partitions that the shard leads.");
     by_shard_report(families, answers, |totals| totals.leaders as u64);
     families.gauge("chronik_shard_partitions", "Partition replicas on the shard.");

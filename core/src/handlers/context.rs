@@ -14,6 +14,7 @@ use chronik_wal::types::{RaftGroupId, ShardId};
 
 use super::affinity::{self, Affinity};
 use super::authorization::topic_rights::TopicPermissionCache;
+use super::data::fetch::FetchWatches;
 use super::data::fetch_session::{MovedSession, PartitionKey, SessionCache, TopicKey};
 use super::groups::modern::sessions::{ShareSessions, UsedSessions};
 use super::telemetry::Telemetry;
@@ -51,6 +52,8 @@ pub struct HandlerContext {
     pub of_all: Vec<Arc<ShardMetrics>>,
     /// The fetch sessions of the connections that are on this shard.
     pub sessions: RefCell<SessionCache>,
+    /// The summaries of the partitions that those connections have fetched.
+    pub(crate) watches: RefCell<FetchWatches>,
     /// Memory budget for the unsent responses of this shard's connections.
     pub responses: Rc<ResponseBudget>,
     /// The share sessions of the node.
@@ -218,15 +221,20 @@ pub fn resolve(
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION or UNKNOWN_TOPIC_ID.
 pub fn resolve_key(snapshot: &Snapshot, key: &PartitionKey) -> Result<RaftGroupId, ErrorCode> {
-    match &key.topic {
-        TopicKey::Name(name) => {
-            let name = std::str::from_utf8(name).map_err(|_| ErrorCode::UnknownTopicOrPartition)?;
-            resolve_name(snapshot, name, key.partition)
-        }
-        TopicKey::Id(id) => {
-            let view = snapshot.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?;
-            group_of(view, key.partition)
-        }
+    group_of(resolve_topic(snapshot, &key.topic)?, key.partition)
+}
+
+/// Returns a topic of a fetch session, or the error for its partitions.
+pub(super) fn resolve_topic<'a>(
+    snapshot: &'a Snapshot,
+    key: &TopicKey,
+) -> Result<&'a Arc<TopicView>, ErrorCode> {
+    match key {
+        TopicKey::Name(name) => std::str::from_utf8(name)
+            .ok()
+            .and_then(|name| snapshot.topic(name))
+            .ok_or(ErrorCode::UnknownTopicOrPartition),
+        TopicKey::Id(id) => snapshot.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId),
     }
 }
 
@@ -239,6 +247,6 @@ pub fn resolve_name(snapshot: &Snapshot, topic: &str, partition: i32) -> Result<
     group_of(view, partition)
 }
 
-fn group_of(view: &TopicView, partition: i32) -> Result<RaftGroupId, ErrorCode> {
+pub(super) fn group_of(view: &TopicView, partition: i32) -> Result<RaftGroupId, ErrorCode> {
     view.partition(partition).map(|partition| partition.group).ok_or(ErrorCode::UnknownTopicOrPartition)
 }

@@ -95,6 +95,7 @@ impl Service for BrokerService {
 
     fn closed(&self, connection: Connection, reason: &CloseReason) {
         self.0.metrics.connections.sub(1);
+        self.0.watches.borrow_mut().remove(connection.id);
         for session in self.0.share_sessions.leave(connection.id, connection.share_sessions) {
             delivery::release(&self.0, &session);
         }
@@ -128,6 +129,7 @@ impl Service for BrokerService {
 
     fn leaves(&self, connection: &mut Connection) {
         self.0.metrics.connections.sub(1);
+        self.0.watches.borrow_mut().remove(connection.id);
         connection.session = self.0.sessions.borrow_mut().take(connection.session_id);
         self.0.count_sessions();
     }

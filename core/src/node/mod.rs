@@ -9,6 +9,7 @@
 
 mod completeness;
 mod copy_on_write;
+mod cores;
 pub mod data;
 pub(crate) mod descriptors;
 mod disk_budget;
@@ -95,6 +96,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
         console,
         signposts,
         disk,
+        scheduler,
         store,
         sources,
         descriptors,
@@ -136,6 +138,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     let uses_dsync = wal_directories.first().is_some_and(|directory| dsync::is_faster(directory));
     let tasks = shards.into_iter().zip(inboxes).zip(moved).map(
         |((start, (mail_inbox, socket_inbox, network)), moved)| ShardTask {
+            load: scheduler.load(start.seed.shard.0),
             start,
             mail: mail_inbox,
             sockets: socket_inbox,
@@ -160,7 +163,7 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             ready: ready_sender.clone(),
         },
     );
-    let threads = ShardsConfig { runtime, ..ShardsConfig::new(shard_count) };
+    let threads = ShardsConfig { runtime, cpus: config.cores.clone(), ..ShardsConfig::new(shard_count) };
     let running = run_shards(&threads, tasks.collect(), |_, task| task.run())?;
     for _ in 0..shard_count {
         match ready.recv() {

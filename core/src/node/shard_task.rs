@@ -14,10 +14,10 @@ use chronik_net::acceptor::Accepted;
 use chronik_net::connection::{ConnectionConfig, Connections, Moved, ResponseBudget, Ways};
 use chronik_net::rt::event::Event as Wake;
 use chronik_net::rt::executor::{sleep, spawn};
-use chronik_net::rt::helper::HelperPool;
 use chronik_net::rt::mailbox::{Sender, Unbound};
 use chronik_security::sasl::Mechanism;
 use chronik_wal::disk::Disk;
+use chronik_wal::partition::JobClass;
 use chronik_wal::recovery::write_mark;
 use chronik_wal::shard_wal::WalConfig;
 use chronik_wal::types::WalWriteNumber;
@@ -37,6 +37,8 @@ use crate::handlers::telemetry::Telemetry;
 use crate::metadata::snapshot::Snapshot;
 use crate::metrics::ShardMetrics;
 use crate::mirror::Mirrors;
+use crate::runtime::helpers::{JobQueues, start_threads};
+use crate::runtime::io_scheduler::SharedLoad;
 use crate::runtime::links::Notice;
 use crate::runtime::links::{PeerNetwork, Peers};
 use crate::runtime::pump::{MailboxItem, Pump, Remaining, run_mailbox};
@@ -44,12 +46,6 @@ use crate::runtime::router::Router;
 use crate::runtime::router::flush_outgoing;
 use crate::security::NodeSecurity;
 use crate::security::passwords::PasswordThread;
-
-/// Number of helper threads per shard, for blocking work.
-const HELPER_THREADS: usize = 2;
-
-/// Maximum number of jobs waiting for a helper thread.
-const HELPER_QUEUE: usize = 512;
 
 /// Maximum time that shutdown waits for in-flight responses before it closes connections. By then no request
 /// is waiting for records or for a consumer group, but a metadata change may still be waiting for the new
@@ -85,6 +81,8 @@ pub struct ShardTask {
     pub memory: MemoryBudget,
     /// The disk.
     pub disk: Arc<dyn Disk>,
+    /// The shard's counters for the I/O scheduler.
+    pub(crate) load: SharedLoad,
     /// The object store.
     pub store: Option<Arc<Store>>,
     /// The settings of the object store.
@@ -131,6 +129,7 @@ impl ShardTask {
             security,
             memory,
             disk,
+            load,
             store,
             store_settings,
             mirrors,
@@ -151,9 +150,8 @@ impl ShardTask {
         marked.iter().for_each(|wal| mark_wal(&*disk, wal, opening_write));
         let mailbox = mail.bind().map_err(text)?;
         let sockets = sockets.bind().map_err(text)?;
-        let name = format!("helper-{}", seed.shard);
         let own = &senders[usize::from(seed.shard.0)];
-        let helpers = HelperPool::start(&name, HELPER_THREADS, HELPER_QUEUE, own).map_err(text)?;
+        let helpers = start_threads(seed.shard, JobClass::Request, own).map_err(text)?;
         chronik_net::rt::writev::send_from_files(chronik_wal::disk::origin_of);
         let router = Rc::new(Router::new(seed.shard, &senders, snapshot.clone()));
 
@@ -174,6 +172,7 @@ impl ShardTask {
             metrics: seed.metrics.clone(),
             of_all,
             share_sessions,
+            watches: RefCell::default(),
             sessions: RefCell::new(sessions(config, &seed)),
             security,
             password_thread,
@@ -216,6 +215,8 @@ impl ShardTask {
         let mut pump = Pump::new(shard.clone(), router, peers, snapshot, helpers, disk.clone(), remaining);
         let marker_disk = disk.clone();
         pump.on_outdated = Box::new(move |evidence| exit_outdated(&*marker_disk, &seed.data_dir, evidence));
+        pump.load = load;
+        pump.queues = JobQueues::new(seed.shard, own.clone());
         pump.uses_dsync = uses_dsync;
         pump.store = store.map(|store| (store, own.clone()));
         pump.run().await;

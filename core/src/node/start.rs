@@ -49,6 +49,7 @@ use crate::metadata::snapshot::Snapshot;
 use crate::metadata::state::Broker;
 use crate::metrics::ShardMetrics;
 use crate::mirror::Sources;
+use crate::runtime::io_scheduler::{IoScheduler, ScheduledDisk};
 use crate::runtime::links::{self, PeerNetwork};
 use crate::security::NodeSecurity;
 use crate::security::keepers::{CertificateReloaders, SecurityError};
@@ -168,6 +169,8 @@ pub struct Opened {
     pub runtime: Runtime,
     /// The disk.
     pub disk: Arc<dyn Disk>,
+    /// The scheduler of the disk's background I/O.
+    pub(super) scheduler: Arc<IoScheduler>,
     /// The object store.
     pub store: Option<Arc<Store>>,
     /// The sources of mirror topics.
@@ -187,6 +190,7 @@ pub struct Opened {
 /// # Errors
 /// The first problem that prevents startup.
 pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
+    super::cores::restrict_to(&config.cores).map_err(StartError::Shard)?;
     super::heap::configure();
     let runtime = choose_runtime(config)?;
     let (keepers, mut security) = CertificateReloaders::open(&config.security)?;
@@ -242,7 +246,10 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
     let memory = MemoryBudget::choose(config.memory, shards);
     let memory = if store.is_some() { memory.with_store() } else { memory };
     let files = Arc::new(FileCache::new(descriptors.files));
-    let disk: Arc<dyn Disk> = Arc::new(DescriptorRetryDisk::new(files.clone()));
+    let scheduler = Arc::new(IoScheduler::new(shards));
+    let inner = Arc::new(DescriptorRetryDisk::new(files.clone()));
+    let disk: Arc<dyn Disk> =
+        Arc::new(ScheduledDisk::new(inner, scheduler.clone(), wal_root, &config.data_dir));
     let first_users = first_users(&config.security)?;
     let setup = DataSetup { first_users, recency, ..setup(config, &identity, files, &memory) };
     let identity = data::fit_shards(&*disk, &setup, identity)?;
@@ -271,6 +278,7 @@ pub fn open(config: &ServerConfig) -> Result<Opened, StartError> {
         console,
         signposts,
         disk,
+        scheduler,
         store,
         sources,
         descriptors,

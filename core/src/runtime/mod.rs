@@ -3,8 +3,10 @@
 //! `pump.rs` runs the shard's steps, `wal_task.rs` performs its WAL writes, `router.rs` routes requests
 //! between connections and shards, and `links/` holds the peer connections to other nodes. All of this runs
 //! on the shard's own thread and makes no decisions. `job_thread.rs` runs slow work of the handlers on another
-//! thread.
+//! thread. `helpers.rs` runs the shard's jobs, whose disk I/O `io_scheduler/` paces.
 
+pub(crate) mod helpers;
+pub(crate) mod io_scheduler;
 pub(crate) mod job_thread;
 pub(crate) mod links;
 pub(crate) mod pace;

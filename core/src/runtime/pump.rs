@@ -9,7 +9,6 @@
 //! core/docs/design.md, decision 7).
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -29,6 +28,8 @@ use chronik_wal::tiered::{StoreError, StoreResponse};
 use chronik_wal::types::NodeId;
 use chronik_wal_remote::Store;
 
+use super::helpers::JobQueues;
+use super::io_scheduler::SharedLoad;
 use super::pace::Pace;
 use super::router::{Inbound, Router};
 use super::wal_task;
@@ -38,7 +39,7 @@ use crate::runtime::links::Peers;
 use crate::runtime::links::relay::RelayCall;
 use crate::shard::message::{Message, Reply, Request};
 use crate::shard::report::Inquiry;
-use crate::shard::{Event, Job, JobDone, JobId, Now, Outputs, Shard};
+use crate::shard::{Event, JobDone, JobId, Now, Outputs, Shard};
 
 /// Maximum number of messages handled before a step. The rest wait for the next step, which keeps steps
 /// short.
@@ -49,9 +50,6 @@ const MESSAGES_AT_A_TIME: usize = 64;
 
 /// Time limit for handling messages before a step. The remaining messages wait for the next step.
 const INTAKE_MS: u64 = 5;
-
-/// Maximum number of jobs in the helper threads' queue. The pump holds back the rest.
-const HELPER_QUEUE: usize = 256;
 
 /// Maximum time an idle shard sleeps before it checks its timers.
 const IDLE_WAIT_MS: u64 = 1000;
@@ -113,7 +111,7 @@ pub struct Pump {
     pub peers: Rc<Peers>,
     /// The metadata snapshot that shard 0 publishes.
     pub snapshot: Arc<ArcSwap<Snapshot>>,
-    /// Threads for blocking work; results come back through the mailbox.
+    /// Threads for the blocking work of requests; results come back through the mailbox.
     pub helpers: HelperPool<MailboxItem>,
     /// The disk that jobs work on.
     pub disk: Arc<dyn Disk>,
@@ -132,7 +130,9 @@ pub struct Pump {
     /// Time of the last load measurement (monotonic ms), and the thread's CPU time at that point.
     load_from: (u64, u64),
     turns: Rc<LocalQueue<TurnWrite>>,
-    waiting_jobs: VecDeque<(JobId, Job)>,
+    pub(crate) queues: JobQueues,
+    /// The shard's counters for the I/O scheduler.
+    pub(crate) load: SharedLoad,
     unanswered: Option<safety::Outstanding>,
     /// Time of the pump's next unconditional wake-up, and the timer task that triggers it.
     alarm: Option<(u64, Task)>,
@@ -172,7 +172,8 @@ impl Pump {
             pace: Pace::default(),
             load_from: (now().mono_ms, clock::thread_cpu_ns()),
             turns: Rc::new(LocalQueue::new(1)),
-            waiting_jobs: VecDeque::new(),
+            queues: JobQueues::default(),
+            load: SharedLoad::default(),
             unanswered: None,
             alarm: None,
         }
@@ -182,7 +183,14 @@ impl Pump {
     pub async fn run(mut self) {
         let metrics = self.shard.borrow().metrics().clone();
         let files = self.shard.borrow().files();
-        let wal = wal_task::start(self.turns.clone(), self.router.clone(), metrics, files, self.uses_dsync);
+        let wal = wal_task::start(
+            self.turns.clone(),
+            self.router.clone(),
+            metrics,
+            self.load.clone(),
+            files,
+            self.uses_dsync,
+        );
         let (mut read_at_ms, mut ran_before_ns) = (0, 0);
         loop {
             // Read the clocks once at the start of a step and once at its end: on some machines each read is
@@ -261,7 +269,7 @@ impl Pump {
         if !self.shard.borrow().serves() && !std::mem::replace(&mut self.own_handover_told, true) {
             self.remaining.leading.fetch_sub(1, Ordering::AcqRel);
         }
-        if !self.shard.borrow().has_stopped() || !self.waiting_jobs.is_empty() {
+        if !self.shard.borrow().has_stopped() || self.queues.holds_jobs() {
             return false;
         }
         if !std::mem::replace(&mut self.own_stop_told, true) {
@@ -343,8 +351,8 @@ impl Pump {
             let deliver = move |item| mailbox.try_send(item).err().map(|Full(item)| item);
             store.submit(request, move |result| MailboxItem::StoreDone(id, result), deliver);
         }
-        self.waiting_jobs.extend(outputs.jobs);
-        self.submit_jobs();
+        self.load.set_backlog(self.shard.borrow().backlog_percent());
+        self.queues.submit(outputs.jobs, &self.disk, &self.helpers);
     }
 
     /// Sends a shard report to the admin endpoint, after updating the metrics that only this thread can read.
@@ -353,6 +361,7 @@ impl Pump {
         let metrics = shard.metrics();
         metrics.busy_us.set(clock::thread_cpu_ns() / 1_000);
         metrics.mail_out.set(self.router.posted_count());
+        metrics.background_wait_us.set(self.load.waited_us());
         let safety = safety::stats();
         metrics.safety_wakes.set(safety.rescues);
         metrics.safety_late_us.set(safety.worst_tick_late_ns / 1_000);
@@ -360,19 +369,6 @@ impl Pump {
         (report.links, report.incoming) = self.peers.report();
         // The admin endpoint may have timed out.
         let _ = inquiry.answer.send(report);
-    }
-
-    fn submit_jobs(&mut self) {
-        while let Some((id, job)) = self.waiting_jobs.pop_front() {
-            if self.helpers.waiting() >= HELPER_QUEUE {
-                self.waiting_jobs.push_front((id, job));
-                return;
-            }
-            let disk = self.disk.clone();
-            let run = Box::new(move || MailboxItem::Done(id, job.run(&*disk)));
-            // Only this task submits jobs, so the queue cannot have filled up since the check.
-            assert!(self.helpers.try_submit(run).is_ok(), "the helper threads' queue is not full");
-        }
     }
 }
 

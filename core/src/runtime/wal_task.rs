@@ -17,6 +17,7 @@ use chronik_wal::disk::uring::TurnWriter;
 use chronik_wal::partition::FileCache;
 use chronik_wal::shard_wal::TurnWrite;
 
+use super::io_scheduler::SharedLoad;
 use super::router::{Inbound, Router};
 use super::turn_file::WalWriter;
 use crate::metrics::ShardMetrics;
@@ -32,14 +33,15 @@ pub(crate) fn start(
     turns: Rc<LocalQueue<TurnWrite>>,
     router: Rc<Router>,
     metrics: Arc<ShardMetrics>,
+    load: SharedLoad,
     files: Arc<FileCache>,
     uses_dsync: bool,
 ) -> Task {
     match Runtime::current() {
         Runtime::Glommio => {
-            spawn_task(write_turns(TurnWriter::new(yield_now), turns, router, metrics, files))
+            spawn_task(write_turns(TurnWriter::new(yield_now), turns, router, metrics, load, files))
         }
-        _ => spawn_task(write_turns(WalWriter::new(uses_dsync), turns, router, metrics, files)),
+        _ => spawn_task(write_turns(WalWriter::new(uses_dsync), turns, router, metrics, load, files)),
     }
 }
 
@@ -49,6 +51,7 @@ async fn write_turns(
     turns: Rc<LocalQueue<TurnWrite>>,
     router: Rc<Router>,
     metrics: Arc<ShardMetrics>,
+    load: SharedLoad,
     files: Arc<FileCache>,
 ) {
     let warning = LogRateLimit::default();
@@ -60,11 +63,12 @@ async fn write_turns(
         };
         let begun_ns = clock::monotonic_ns();
         match device.write_turn(&turn).await {
-            Ok(turn) => {
+            Ok(number) => {
                 let took_us = (clock::monotonic_ns() - begun_ns) / 1_000;
+                load.wal_written(turn.written_len(), took_us);
                 metrics.wal_sync.record(took_us);
                 metrics.pauses.note(Cause::Disk, took_us / 1_000);
-                router.receive(Inbound::Event(Event::TurnDurable(turn)));
+                router.receive(Inbound::Event(Event::TurnDurable(number)));
             }
             Err(error) if error.is_passing() => {
                 let is_full = error.is_full_disk();

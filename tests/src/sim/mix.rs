@@ -14,7 +14,7 @@ use super::setup::RunPlan;
 use super::world::Report;
 
 /// Each feature, with the report counter that shows it was used.
-const FEATURES: [(&str, &str); 21] = [
+const FEATURES: [(&str, &str); 22] = [
     ("transactions", "transactional writes"),
     ("compaction", "compactions of the last processes"),
     ("direct writes", "batches placed"),
@@ -36,6 +36,7 @@ const FEATURES: [(&str, &str); 21] = [
     ("backups in the store", "restores checked"),
     ("mirror topics", "mirrored appends"),
     ("dead-letter topics", "dead letters"),
+    ("fetch summaries", "summaries compared"),
 ];
 
 /// Each fault, with its report counters. The fault occurred if any of these counters is above zero.
@@ -96,6 +97,7 @@ impl RunPlan {
             store_faults: draw(0.8),
             mirrors: draw(0.4),
             dead_letters: draw(0.5),
+            watches: draw(0.6),
             ..all
         }
     }

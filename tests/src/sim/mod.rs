@@ -9,6 +9,7 @@
 //! - produce with and without producer IDs, and resend both unacknowledged and acknowledged batches
 //! - fetch from leaders and followers, look up offsets by timestamp and query the end offsets of leader
 //!   epochs (`followers`)
+//! - skip unchanged partitions in fetches (`watching`)
 //! - delete records, and commit offsets with and without consumer group membership (`groups`)
 //! - join and leave consumer, share and streams groups (`consumers`, `sharers`, `streams`), and switch group
 //!   protocols (`migrants`)
@@ -86,6 +87,7 @@ mod store;
 mod streams;
 mod tiered;
 mod watch;
+mod watching;
 mod world;
 
 pub use caching::Caching;

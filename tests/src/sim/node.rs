@@ -5,7 +5,7 @@
 //!
 //! - A shard's mailbox delivers the messages of each sender in order.
 //! - A shard has one WAL write in flight at a time.
-//! - Helper threads start jobs in order, but finish them in any order.
+//! - Helper threads start the jobs of one class in order, but finish them in any order.
 //!
 //! The seed determines all other ordering.
 
@@ -22,6 +22,7 @@ use chronik_core::shard::message::{Call, PeerMessage, PeerOut, Reply, Request};
 use chronik_core::shard::{Event, Job, JobId, Now, Outputs, Shard, ShardLimits};
 use chronik_wal::disk::{OpenMode, SimDisk};
 use chronik_wal::identity::{Identity, shard_of};
+use chronik_wal::partition::JobClass;
 use chronik_wal::shard_wal::{TurnWrite, WalConfig, WalError, write_turn_blocking};
 use chronik_wal::tiered::StoreRequest;
 use chronik_wal::types::{NodeId, ShardId, WalWriteNumber};
@@ -37,15 +38,13 @@ use super::last_copy::Destroyed;
 use super::queue::Queue;
 use super::rights::UserRequest;
 use super::setup::{DATA, Planted, RunPlan, WALL_START_MS, data_setup, endpoint, node_id, node_number};
+use super::watching::WatchingConsumer;
 
 /// Exit message of a node that cannot store the cluster ID.
 pub const CLUSTER_ID_STORE_FAILED: &str = "noting the cluster's id";
 
 /// Exit message of a node that has detected that its data directory is an outdated copy.
 pub const OUTDATED: &str = "outdated data directory";
-
-/// Number of helper threads per shard.
-const HELPERS: usize = 2;
 
 /// Delay before retrying a WAL write that the disk rejected, as in the pump.
 const TURN_RETRY_US: u64 = 50_000;
@@ -67,7 +66,7 @@ pub enum Step {
     /// A helper thread runs a job.
     RunJob(usize, JobId, Job),
     /// A helper thread is free again.
-    HelperFree(usize),
+    HelperFree(usize, JobClass),
     /// A user's request is read from its connection.
     Come(UserRequest),
 }
@@ -97,7 +96,9 @@ pub struct Host {
     /// Time and number of the next scheduled shard step.
     planned: Option<(u64, u64)>,
     jobs: VecDeque<(JobId, Job)>,
-    helpers_free: usize,
+    /// Number of busy helper threads.
+    running: BTreeMap<JobClass, usize>,
+    consumer: Option<WatchingConsumer>,
 }
 
 /// The node, running or down.
@@ -124,6 +125,9 @@ pub struct Node {
     pub starts: u64,
     /// Number of batches written directly to their partition files.
     pub placed: u64,
+    /// Number of times that a fetch summary was compared with its partition.
+    pub summaries_compared: u64,
+    watches: bool,
     /// Current maximum latency of a device write or a job, in microseconds.
     pub delay_us_max: u64,
     /// No WAL write completes before this time.
@@ -168,6 +172,8 @@ impl Node {
             snapshot: None,
             starts: 0,
             placed: 0,
+            summaries_compared: 0,
+            watches: plan.watches,
             delay_us_max: 400,
             stalled_until_us: 0,
             denied: None,
@@ -264,7 +270,16 @@ impl Node {
         for (number, shard) in opened.into_iter().enumerate() {
             let (inbox, jobs) = (VecDeque::new(), VecDeque::new());
             let opened_bytes = shard.tail_bytes();
-            self.hosts.push(Host { shard, opened_bytes, inbox, planned: None, jobs, helpers_free: HELPERS });
+            let consumer = self.watches.then(|| WatchingConsumer::new(self.starts.is_multiple_of(2)));
+            self.hosts.push(Host {
+                shard,
+                opened_bytes,
+                inbox,
+                planned: None,
+                jobs,
+                running: BTreeMap::new(),
+                consumer,
+            });
             self.plan_turn(number, self.queue.now_us());
         }
         Ok(())
@@ -363,19 +378,19 @@ impl Node {
             Step::WriteTurn(shard, turn) => self.write_turn(shard, turn, rng, told),
             Step::RunJob(shard, id, job) => {
                 let disk = self.node_disk();
-                let done = job.run(&disk);
+                let (class, done) = (job.class(), job.run(&disk));
                 if self.disk.has_crashed() {
                     return told
                         .push(Told::Died("the machine crashed during a helper thread's job".to_owned()));
                 }
                 let delay_us = self.delay(rng);
                 self.queue.after(delay_us, Step::Arrive(shard, Event::JobDone(id, done)));
-                self.queue.after(delay_us, Step::HelperFree(shard));
+                self.queue.after(delay_us, Step::HelperFree(shard, class));
             }
             Step::Come(coming) => told.push(Told::Came(coming)),
-            Step::HelperFree(shard) => {
+            Step::HelperFree(shard, class) => {
                 if let Some(host) = self.hosts.get_mut(shard) {
-                    host.helpers_free += 1;
+                    *host.running.entry(class).or_default() -= 1;
                     self.submit_jobs(shard, rng);
                 }
             }
@@ -443,8 +458,14 @@ impl Node {
             let Some(event) = host.inbox.pop_front() else { break };
             host.shard.handle(event, now);
         }
+        if let Some(consumer) = &mut host.consumer {
+            consumer.fetch(&mut host.shard, ShardId(shard as u16), now);
+        }
         let more = host.shard.turn(now);
-        let outputs = host.shard.take_outputs();
+        let mut outputs = host.shard.take_outputs();
+        if let Some(consumer) = host.consumer.as_mut().filter(|_| outputs.fatal.is_none()) {
+            self.summaries_compared += consumer.check(&host.shard, &mut outputs);
+        }
         let again = more || !host.inbox.is_empty();
         let due_ms = host.shard.next_deadline_ms().unwrap_or(u64::MAX).min(now.mono_ms + IDLE_WAIT_MS);
         let wait_us = if again { 5 } else { due_ms.saturating_sub(now.mono_ms).max(1) * 1_000 };
@@ -525,11 +546,10 @@ impl Node {
 
     fn submit_jobs(&mut self, shard: usize, rng: &mut SmallRng) {
         while let Some(host) = self.hosts.get_mut(shard) {
-            if host.helpers_free == 0 {
-                return;
-            }
-            let Some((id, job)) = host.jobs.pop_front() else { return };
-            host.helpers_free -= 1;
+            let has_thread = |class: JobClass| host.running.get(&class) != Some(&class.thread_count());
+            let next = host.jobs.iter().position(|(_, job)| has_thread(job.class()));
+            let Some((id, job)) = next.and_then(|next| host.jobs.remove(next)) else { return };
+            *host.running.entry(job.class()).or_default() += 1;
             let delay_us = self.delay(rng);
             self.queue.after(delay_us, Step::RunJob(shard, id, job));
         }

@@ -146,6 +146,8 @@ pub struct RunPlan {
     pub groups: bool,
     /// With `groups`: members reject some records, and the share group has a dead-letter topic.
     pub dead_letters: bool,
+    /// Each shard has a consumer that skips unchanged partitions.
+    pub watches: bool,
     /// With `groups`: use a streams group instead of the consumer group.
     pub streams: bool,
     /// With `groups`: some members of the consumer group use the classic protocol. Not combined with
@@ -198,6 +200,7 @@ impl RunPlan {
             rights: false,
             groups: false,
             dead_letters: false,
+            watches: false,
             streams: false,
             migrates: false,
             crash_at_steps: None,

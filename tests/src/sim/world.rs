@@ -303,6 +303,7 @@ impl World {
         self.report.counts.extend([
             ("producer snapshot files", snapshots.count() as u64),
             ("partitions shortened by retention", shortened.count() as u64),
+            ("summaries compared", self.nodes.iter().map(|node| node.summaries_compared).sum()),
             ("producer states compared", self.watch.states_compared),
             ("producer states without a full history", self.watch.states_unknown),
         ]);

@@ -38,6 +38,7 @@ mod group_clients;
 mod group_lag;
 mod group_records;
 mod heartbeats;
+mod idle_partitions;
 mod kafka_files;
 mod large_batches;
 mod large_records;

@@ -130,6 +130,11 @@ pub trait DiskFile: Send + Sync {
 
     /// Returns the length of the file in bytes.
     fn len(&self) -> io::Result<u64>;
+    /// Writes the cached changes of a range to the disk, so that the next sync has less to do. This makes nothing
+    /// durable, and an error counts as a failed sync.
+    fn write_back(&self, _position: u64, _len: u64) -> io::Result<()> {
+        Ok(())
+    }
     /// Makes everything written so far, and the length, durable.
     fn fdatasync(&self) -> io::Result<()>;
     /// Maps the first `len` bytes for reading. `len` may exceed the file's length. Bytes written later appear
@@ -145,6 +150,11 @@ pub trait DiskFile: Send + Sync {
     /// one hard link, no other handle and no mapping, and that no socket still holds one of its pages. Drops
     /// the file's pages from the page cache.
     fn is_unused(&self) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Returns whether the file has no name left, and nobody else can read it, as for [`DiskFile::is_unused`].
+    fn is_unreachable(&self) -> io::Result<bool> {
         Ok(false)
     }
 

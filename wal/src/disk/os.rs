@@ -149,6 +149,21 @@ impl OsFile {
             && control(libc::F_SETLEASE, libc::F_UNLCK)
     }
 
+    /// Returns whether the file has exactly this many names, and no other handle, mapping or socket uses it.
+    fn has_no_reader(&self, links: u64) -> io::Result<bool> {
+        let metadata = self.file.metadata()?;
+        if metadata.nlink() != links || !self.is_open_only_here() {
+            return Ok(false);
+        }
+        // Ask the kernel to drop the file's pages. It does not drop dirty pages, so sync first. It also keeps
+        // pages that a socket still holds after `sendfile`, so any remaining page means that the file is in
+        // use.
+        self.file.sync_data()?;
+        rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed)?;
+        let len = usize::try_from(metadata.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;
+        Ok(len == 0 || self.map(len)?.resident_bytes(0..len) == 0)
+    }
+
     fn write_slices(&self, slices: &[&[u8]], mut position: u64, mut flags: ReadWriteFlags) -> io::Result<()> {
         for chunk in slices.chunks(SLICES_PER_WRITE_MAX) {
             let mut owned: Vec<io::IoSlice<'_>> = chunk.iter().map(|slice| io::IoSlice::new(slice)).collect();
@@ -273,6 +288,20 @@ impl DiskFile for OsFile {
         Ok(self.file.metadata()?.len())
     }
 
+    fn write_back(&self, position: u64, len: u64) -> io::Result<()> {
+        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        // SAFETY: the descriptor is open, and the call takes only numbers.
+        if unsafe {
+            libc::sync_file_range(self.file.as_raw_fd(), position.cast_signed(), len.cast_signed(), flags)
+        } == 0
+        {
+            return Ok(());
+        }
+        let error = io::Error::last_os_error();
+        // Some sandboxes lack or forbid the call. The sync then writes everything.
+        if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) { Ok(()) } else { Err(error) }
+    }
+
     fn fdatasync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
@@ -284,17 +313,11 @@ impl DiskFile for OsFile {
     }
 
     fn is_unused(&self) -> io::Result<bool> {
-        let metadata = self.file.metadata()?;
-        if metadata.nlink() != 1 || !self.is_open_only_here() {
-            return Ok(false);
-        }
-        // Ask the kernel to drop the file's pages. It does not drop dirty pages, so sync first. It also keeps
-        // pages that a socket still holds after `sendfile`, so any remaining page means that the file is in
-        // use.
-        self.file.sync_data()?;
-        rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed)?;
-        let len = usize::try_from(metadata.len()).map_err(|_| io::ErrorKind::OutOfMemory)?;
-        Ok(len == 0 || self.map(len)?.resident_bytes(0..len) == 0)
+        self.has_no_reader(1)
+    }
+
+    fn is_unreachable(&self) -> io::Result<bool> {
+        self.has_no_reader(0)
     }
 
     fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {

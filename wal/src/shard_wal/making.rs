@@ -1,9 +1,7 @@
 //! Prepares a segment for its first WAL write.
 //!
-//! A new segment is filled with zeros in small pieces, because the sync of a WAL write waits for all other
-//! writes that the disk has received. Writing all 64 MiB at once delays that sync by a measured 100 to 190
-//! ms, compared with 2 to 4 ms for one piece. The segment is still ready long before it is needed. Pure code
-//! on the shard decides when each piece is due ([`SegmentPreparation`]), and a helper thread runs [`WalJob::run`].
+//! A new segment is filled with zeros, one piece per job. Pure code on the shard plans the pieces
+//! ([`SegmentPreparation`]), a helper thread runs [`WalJob::run`], and the node's I/O scheduler sets the pace.
 //!
 //! ORDER: when a slot (segment file) is reused, its old contents are not modified before the new header is
 //! written. Until the new header is durable, recovery may still treat the old segment as live, and may need
@@ -20,13 +18,6 @@ use crate::disk::destroy::{self, Reason};
 use crate::disk::{AlignedBuffer, Disk, OpenMode, RetryOnEmfile};
 use crate::frame::{BLOCK, SegmentHeader, SegmentInfo};
 use crate::types::WalSeq;
-
-/// Pause between two pieces, which leaves the disk to other writes.
-const PAUSE_MS: u64 = 20;
-
-/// Pause between two pieces for a WAL that starts with short segments and grows on demand. It is longer
-/// because all shards of a node then grow at the same time, under load.
-const GROWING_PAUSE_MS: u64 = 200;
 
 /// Zeros are written from whole huge pages, so that the disk receives a piece as one memory range instead of
 /// hundreds.
@@ -47,8 +38,6 @@ pub(super) struct SegmentPreparation {
     filled_at_first: u64,
     /// The value that `filled` will have after the running job.
     running_to: Option<u64>,
-    /// When the next piece is due. An urgent piece is written earlier.
-    next_at_ms: u64,
     /// Free space in the preceding segments when preparation began, in bytes.
     room_at_first: u64,
 }
@@ -64,24 +53,21 @@ impl SegmentPreparation {
             filled,
             filled_at_first: filled,
             running_to: None,
-            next_at_ms: 0,
             room_at_first: room,
         }
     }
 
-    /// Whether the next piece is due. `room` is the remaining free space in the preceding segments. Pieces
-    /// are paced so that preparation progresses 25% faster than that space is used up.
-    pub(super) fn is_due(&self, now_ms: u64, is_urgent: bool, room: u64) -> bool {
-        let taken = u128::from(self.room_at_first.saturating_sub(room));
-        let (filled, len) = (u128::from(self.filled), u128::from(self.segment.len));
-        let is_behind = filled * u128::from(self.room_at_first) * 4 < taken * len * 5;
-        let is_time = now_ms >= self.next_at_ms;
-        self.running_to.is_none() && (is_urgent || self.is_waited_for || is_behind || is_time)
+    /// Returns how far preparation lags behind the use of the preceding segments, which have `room` bytes left.
+    /// At 100 or more, it needs the whole disk.
+    pub(super) fn backlog_percent(&self, room: u64) -> u64 {
+        let used_percent = 100 - (room * 100 / self.room_at_first.max(1)).min(100);
+        let filled_percent = self.filled * 100 / self.segment.len;
+        // The aim is to be ready when three quarters of the space are used.
+        if self.is_waited_for { 100 } else { 4 * used_percent.saturating_sub(filled_percent * 3 / 4) }
     }
 
-    /// Returns when the next piece is due at the latest, or `None` while a piece is being written.
-    pub(super) fn rests_until_ms(&self) -> Option<u64> {
-        self.running_to.is_none().then_some(self.next_at_ms)
+    pub(super) fn is_running(&self) -> bool {
+        self.running_to.is_some()
     }
 
     /// Returns the job that writes the next piece.
@@ -105,9 +91,8 @@ impl SegmentPreparation {
     }
 
     /// Records that a piece was written. Returns whether the segment is ready.
-    pub(super) fn piece_done(&mut self, config: &WalConfig, now_ms: u64) -> bool {
+    pub(super) fn piece_done(&mut self) -> bool {
         self.filled = self.running_to.take().expect("a piece was being made");
-        self.next_at_ms = now_ms + if config.busy_bytes == 0 { PAUSE_MS } else { GROWING_PAUSE_MS };
         self.filled == self.segment.len
     }
 }

@@ -240,7 +240,7 @@ impl ShardWal {
         beyond.is_some_and(|beyond| rest >= need || beyond >= need)
     }
 
-    /// Records that a request is waiting for WAL space, so that the next segment is prepared without pauses.
+    /// Records that a request is waiting for WAL space, so that the next segment is prepared at full speed.
     pub fn hurry(&self) {
         self.is_hurried.set(true);
     }

@@ -84,7 +84,11 @@ impl ShardWal {
     pub fn recycle_wanted(&self) -> bool {
         let full = self.segments.live_count() - 1;
         let is_sparing = !self.demand.is_busy || self.demand.is_disk_low;
-        full > 0 && (full > self.config.segments_kept || is_sparing || self.is_at_bound())
+        // The short segments of a growing WAL count by their size, because each release syncs partition files.
+        let has_surplus = full > self.config.segments_kept
+            && (self.config.busy_bytes == 0
+                || self.segments.full_bytes(self.filling.sequence) > self.kept_bytes());
+        full > 0 && (has_surplus || is_sparing || self.is_at_bound())
     }
 
     /// Returns the work required to release the oldest segment, limited to about `limit` items so that each

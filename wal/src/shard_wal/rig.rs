@@ -193,8 +193,9 @@ impl Rig {
             is_made = true;
             let result = job.run(&self.disk);
             self.wal.job_done(result, self.now_ms)?;
-            let Some(at_ms) = self.wal.next_piece_ms() else { break };
-            self.now_ms = self.now_ms.max(at_ms);
+            if self.wal.segments.making.is_none() {
+                break;
+            }
         }
         Ok(is_made)
     }

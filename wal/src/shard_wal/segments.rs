@@ -51,7 +51,7 @@ pub(crate) struct Segments {
     retired: Vec<Segment>,
     next_slot: u32,
     /// The segment that is being prepared.
-    making: Option<SegmentPreparation>,
+    pub(super) making: Option<SegmentPreparation>,
     /// When to retry after the disk was full.
     retry_at_ms: Option<u64>,
     /// Total size of the unreadable slots that are kept for a repair.
@@ -275,7 +275,7 @@ impl ShardWal {
     pub fn next_job(&mut self, now_ms: u64) -> Option<WalJob> {
         self.demand.update(&self.config, now_ms, self.is_hurried.get() || self.segments.wanted.is_some());
         if self.segments.making.is_some() {
-            return self.next_piece(now_ms);
+            return self.next_piece();
         }
         if self.segments.retry_at_ms.is_some_and(|at| now_ms < at) || !self.wants_segment() {
             return None;
@@ -296,17 +296,12 @@ impl ShardWal {
         let mut making = SegmentPreparation::new(segment, free, retired, self.room_ahead());
         making.is_waited_for = is_waited_for;
         self.segments.making = Some(making);
-        self.next_piece(now_ms)
+        self.next_piece()
     }
 
-    /// Returns the job for the next piece of the segment being prepared, if that piece is due.
-    fn next_piece(&mut self, now_ms: u64) -> Option<WalJob> {
-        let is_urgent = self.is_hurried.get() || !matches!(self.urgency(), Urgency::Ahead);
-        let room_ahead = self.room_ahead();
-        let making = self.segments.making.as_mut()?;
-        if !making.is_due(now_ms, is_urgent, room_ahead) {
-            return None;
-        }
+    /// Returns the job for the next piece of the segment being prepared, unless one is running.
+    fn next_piece(&mut self) -> Option<WalJob> {
+        let making = self.segments.making.as_mut().filter(|making| !making.is_running())?;
         let oldest_live = self.segments.live.front().expect("there is always a current segment").sequence;
         let has_places = self.segments.direct_writes_from.is_some_and(|from| making.segment.sequence >= from);
         Some(making.next_job(&self.config, oldest_live, has_places))
@@ -320,10 +315,24 @@ impl ShardWal {
         (rest + beyond).saturating_sub(self.reserve_bytes())
     }
 
-    /// Returns when the next piece of the segment being prepared is due.
+    /// Returns how far the preparation and the recycling of segments are behind: 0 while they keep up, and 100
+    /// when writes are about to wait for them.
+    #[must_use]
+    pub fn backlog_percent(&self) -> u64 {
+        let preparation = self.segments.making.as_ref().map_or(0, |making| match self.urgency() {
+            Urgency::Ahead if !self.is_hurried.get() => making.backlog_percent(self.room_ahead()),
+            _ => 100,
+        });
+        // From a quarter to half of the size limit.
+        let recycling = (self.used_bytes() * 400 / self.config.wal_max_bytes).saturating_sub(100);
+        preparation.max(if self.recycle_wanted() && !self.is_pinned() { recycling } else { 0 }).min(100)
+    }
+
+    /// Kept for existing callers. Returns `Some(0)` if [`ShardWal::next_job`] has another piece, which is due at once.
+    #[doc(hidden)]
     #[must_use]
     pub fn next_piece_ms(&self) -> Option<u64> {
-        self.segments.making.as_ref()?.rests_until_ms()
+        self.segments.making.as_ref().filter(|making| !making.is_running()).map(|_| 0)
     }
 
     /// Whether an entry of `bytes` bytes can be added without waiting for a large enough segment. If not,
@@ -390,7 +399,7 @@ impl ShardWal {
     pub fn job_done(&mut self, result: io::Result<()>, now_ms: u64) -> Result<(), WalError> {
         let mut making = self.segments.making.take().expect("a job was handed out");
         match result {
-            Ok(()) if !making.piece_done(&self.config, now_ms) => self.segments.making = Some(making),
+            Ok(()) if !making.piece_done() => self.segments.making = Some(making),
             Ok(()) => {
                 self.segments.longer.remove(&making.segment.sequence);
                 self.segments.prepared.push_back(making.segment);

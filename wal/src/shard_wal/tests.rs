@@ -205,7 +205,6 @@ fn slot_is_overwritten_only_when_nothing_depends_on_it() {
                 break;
             }
             rig.wal.job_done(Ok(()), rig.now_ms).unwrap();
-            rig.now_ms = rig.wal.next_piece_ms().unwrap_or(rig.now_ms);
         }
         let recovered = recover(&rig.disk.crash(Survival::Random), &small_config()).unwrap();
         assert!(recovered.damage.is_empty(), "seed {seed}: {:?}", recovered.damage);
@@ -227,43 +226,26 @@ fn failed_wal_sync_is_fatal_for_any_error() {
     }
 }
 
-/// A sync waits for all other writes to the disk, so a new segment is written in pieces with pauses. It must
-/// still be ready before it is needed.
+/// The I/O scheduler slows down the preparation of a segment until the WAL reports a backlog.
 #[test]
-fn new_segment_is_prepared_in_pieces_and_in_time() {
+fn the_backlog_rises_until_a_late_segment_is_ready() {
     let mut rig = Rig::fresh(6);
-    let piece = |rig: &mut Rig| {
-        let job = rig.wal.next_job(rig.now_ms)?;
-        let result = job.run(&rig.disk);
-        rig.wal.job_done(result, rig.now_ms).unwrap();
-        Some(())
-    };
-    assert!(piece(&mut rig).is_some() && piece(&mut rig).is_none(), "there is a pause between pieces");
-    let next_ms = rig.wal.next_piece_ms().unwrap();
-    rig.now_ms = next_ms - 1;
-    assert!(piece(&mut rig).is_none());
-    rig.now_ms = next_ms;
-    assert!(piece(&mut rig).is_some() && piece(&mut rig).is_none());
-    // Fill up the preceding segment.
-    let mut written = 0;
-    while rig.wal.next_piece_ms().is_some() {
+    let job = rig.wal.next_job(rig.now_ms).unwrap();
+    assert!(rig.wal.next_job(rig.now_ms).is_none(), "one piece at a time");
+    assert_eq!(rig.wal.backlog_percent(), 0);
+    while rig.wal.backlog_percent() < 100 {
         rig.append(A, 3_000);
         rig.turn().unwrap();
-        written += 4_096;
-        while piece(&mut rig).is_some() {}
     }
-    assert!((4_096..48 << 10).contains(&written), "ready after {written} bytes");
+    assert!(rig.wal.has_room(3_000), "the backlog is reported before a request must wait");
+    rig.wal.job_done(job.run(&rig.disk), rig.now_ms).unwrap();
+    assert!(rig.job().unwrap(), "a segment takes several pieces");
+    assert_eq!(rig.wal.backlog_percent(), 0);
 
-    // A segment that a request is waiting for is prepared without pauses.
     let mut rig = Rig::fresh(6);
-    assert!(piece(&mut rig).is_some() && piece(&mut rig).is_none());
-    while rig.wal.has_room(100) {
-        rig.append(A, 3_000);
-        rig.turn().unwrap();
-    }
+    assert!(rig.wal.next_job(rig.now_ms).is_some());
     rig.wal.hurry();
-    while piece(&mut rig).is_some() {}
-    assert!(rig.wal.has_room(100));
+    assert_eq!(rig.wal.backlog_percent(), 100);
 }
 
 #[test]

@@ -9,8 +9,9 @@ use super::settings::Settings;
 use super::{Origin, ServerConfig, ServerConfigError};
 
 /// The keys whose absence causes no error elsewhere.
-const INDEPENDENT: [&str; 11] = [
+const INDEPENDENT: [&str; 12] = [
     "shards",
+    "cores",
     "memory",
     "disk_reserve",
     "segment_pool",

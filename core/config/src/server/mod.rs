@@ -21,6 +21,7 @@ use crate::endpoint::Endpoint;
 mod agreement;
 mod all_errors;
 pub mod console;
+mod cores;
 mod file;
 pub mod import;
 mod items;
@@ -121,6 +122,8 @@ pub struct ServerConfig {
     pub shards: Option<u16>,
     /// Memory budget in bytes; `None` for the limit of the cgroup or the machine.
     pub memory: Option<u64>,
+    /// The cores that the node runs on; empty for all.
+    pub cores: Vec<usize>,
     /// Free disk space in bytes at which produce requests are rejected; `None` for the default.
     pub disk_reserve: Option<u64>,
     /// Maximum bytes of deleted segment files kept for reuse; `None` for the default.

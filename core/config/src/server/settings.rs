@@ -100,6 +100,7 @@ impl Settings {
         match key.split('.').collect::<Vec<_>>()[..] {
             ["node_id"] => self.number(key, 0, i32::MAX).map(drop),
             ["shards"] => self.number(key, 1, SHARDS_MAX).map(drop),
+            ["cores"] => self.cores().map(drop),
             ["memory"] => self.size(key, MEMORY_MIB_MIN).map(drop),
             ["disk_reserve"] => self.size(key, DISK_RESERVE_MIB_MIN).map(drop),
             ["segment_pool"] if value != "0" => self.size(key, SEGMENT_POOL_MIB_MIN).map(drop),
@@ -133,6 +134,7 @@ impl Settings {
             wal_dir: self.wal_dir(&data_dir)?,
             data_dir,
             shards: self.number("shards", 1, SHARDS_MAX)?,
+            cores: self.cores()?,
             memory: self.size("memory", MEMORY_MIB_MIN)?,
             disk_reserve: self.size("disk_reserve", DISK_RESERVE_MIB_MIN)?,
             segment_pool: match self.text("segment_pool") {
@@ -216,6 +218,12 @@ impl Settings {
                 format!("{key} = {text}: must be HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092"),
             ),
         }
+    }
+
+    fn cores(&self) -> Result<Vec<usize>, ServerConfigError> {
+        let Some(list) = self.text("cores") else { return Ok(Vec::new()) };
+        let problem = || format!("cores = {list}: must list core numbers and ranges, such as \"0-3,8\"");
+        super::cores::parse(list).ok_or_else(|| self.error("cores", problem()))
     }
 
     fn runtime(&self) -> Result<Option<Runtime>, ServerConfigError> {

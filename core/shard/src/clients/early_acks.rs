@@ -56,6 +56,9 @@ impl ClientRequests {
         if let Some(newest) = promised.iter().map(|waiter| waiter.index).max() {
             partition.early_acks.promise(newest);
             self.commit_waits.is_needed = true;
+            if !partition.watchers.is_empty() && !is_planted(Bug::EarlyAckNotMarked) {
+                context.changed.touched.insert(group);
+            }
         }
         if let Some(newest) = due.iter().map(|waiter| waiter.index).max() {
             partition.early_acks.note(newest, now_ms);

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_wal::types::{KafkaOffset, RaftGroupId};
 
-pub use self::fetch::trim;
+pub use self::fetch::{FetchWatch, trim};
 pub(crate) use self::markers::MarkerAsker;
 pub use self::offsets::special;
 pub use self::opening::{Opened, ValidateJob};

@@ -138,6 +138,11 @@ pub struct ShardMetrics {
     pub mail_out: Counter,
     /// Share of time the shard was busy during the last interval (at least half a second), in thousandths.
     pub load_permille: Counter,
+    /// Number of WAL writes that were spaced because the machine throttles the shard.
+    pub wal_writes_spaced: Counter,
+    /// Time that the node's background work has waited for the I/O scheduler, as of the last shard report.
+    /// Shard 0 only.
+    pub background_wait_us: Counter,
     /// Number of times the shard was woken by its safety timer (the periodic timer that guards against lost
     /// wake-ups), as of the last shard report.
     pub safety_wakes: Counter,
@@ -192,6 +197,8 @@ impl Default for ShardMetrics {
             busy_us: Counter::default(),
             mail_out: Counter::default(),
             load_permille: Counter::default(),
+            wal_writes_spaced: Counter::default(),
+            background_wait_us: Counter::default(),
             safety_wakes: Counter::default(),
             safety_late_us: Counter::default(),
             leadership_changes: Counter::default(),

@@ -239,6 +239,7 @@ impl Shard {
             shares: Default::default(),
             watermarks: Default::default(),
             creation: PartitionCreation::default(),
+            pacing: Default::default(),
             caching: Default::default(),
             controller: None,
             start_seed: seed.seed,

@@ -45,6 +45,7 @@ use chronik_core_metadata::names::is_internal;
 
 use self::sequence_gaps::Gaps;
 use self::tiered::Tiered;
+use crate::clients::fetch::Watchers;
 
 /// A partition's topic name, topic id and index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,6 +170,8 @@ pub struct Partition {
     pub in_sync: InSync,
     /// Fetches (by their number on the shard) that wait for the high watermark to move.
     pub fetch_waiters: BTreeSet<u64>,
+    /// The consumers to mark at the next change.
+    pub(crate) watchers: Watchers,
     /// Applied bytes that are not in the files yet.
     pub unwritten_bytes: u64,
     /// When the oldest unwritten entry was applied (monotonic ms).
@@ -229,6 +232,7 @@ impl Partition {
             early_acks: EarlyAcks::default(),
             in_sync: InSync::default(),
             fetch_waiters: BTreeSet::new(),
+            watchers: Watchers::default(),
             unwritten_bytes: 0,
             traffic_in: traffic::Traffic::default(),
             traffic_out: traffic::Traffic::default(),
@@ -283,6 +287,12 @@ impl Partition {
     #[must_use]
     pub fn write_caching_ms(&self) -> Option<u64> {
         self.config.write_caching_ms().filter(|_| !is_internal(&self.name.topic))
+    }
+
+    /// Returns whether a batch with `acks=all` is acknowledged but not yet below the high watermark.
+    #[must_use]
+    pub fn has_uncommitted_acks(&self) -> bool {
+        self.early_acks.promised() > self.applied
     }
 
     /// Resets the partition to a Raft snapshot: the log is empty and begins at `start`.
@@ -345,6 +355,9 @@ impl Partition {
 /// Inserts a waiter into a queue sorted by index. Appending is not enough, because a retry of a batch in
 /// flight waits for an earlier entry.
 fn insert_sorted(waiters: &mut VecDeque<Waiter>, waiter: Waiter) {
+    if waiters.back().is_none_or(|last| last.index <= waiter.index) {
+        return waiters.push_back(waiter);
+    }
     let place = waiters.partition_point(|other| other.index <= waiter.index);
     waiters.insert(place, waiter);
 }

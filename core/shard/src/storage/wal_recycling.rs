@@ -61,7 +61,9 @@ impl Storage {
         }
         if self.may_recycle(context) && context.now.mono_ms >= self.recycling.ask_at_ms {
             self.recycling.ask_at_ms = context.now.mono_ms + ASK_EVERY_MS;
-            self.prepare_release(context);
+            if !self.has_sync_backlog() {
+                self.prepare_release(context);
+            }
         }
     }
 

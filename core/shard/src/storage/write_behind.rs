@@ -27,6 +27,17 @@ use crate::{Job, JobOwner};
 /// Maximum number of concurrent jobs on partition files: enough to keep the helper threads busy.
 const FILE_JOBS_MAX: usize = 16;
 
+/// Maximum number of those jobs that are syncs. Appends free memory, and must continue while thousands of
+/// partitions are synced.
+const SYNCS_MAX: usize = FILE_JOBS_MAX / 2;
+
+/// Average time between two writes that are due only because of their age. With thousands of slow partitions,
+/// each is then written less often, and their files are created gradually.
+const AGED_EVERY_MS: u64 = 8;
+
+/// Number of such writes that may start together after a break.
+const AGED_AT_ONCE: u64 = 8;
+
 /// Maximum bytes of entries considered for one append.
 const APPEND_BYTES_MAX: u64 = 8 << 20;
 
@@ -53,7 +64,12 @@ pub struct WriteBehind {
     by_age: BTreeSet<(u64, RaftGroupId)>,
     /// Partitions whose files are to be synced once they are written up to this index.
     to_sync: BTreeMap<RaftGroupId, RaftIndex>,
+    /// The partitions of `to_sync` that were added or have finished a job since they were last examined.
+    sync_candidates: BTreeSet<RaftGroupId>,
     in_flight: usize,
+    syncs_in_flight: usize,
+    /// When the next partition may be written because of its age.
+    next_aged_ms: u64,
     /// When file jobs are retried after the disk was full.
     retry_at_ms: Option<u64>,
     /// Partitions whose file writes found the disk full. Cleared by any successful write.
@@ -68,6 +84,11 @@ impl WriteBehind {
         let has_none = self.urgent.is_empty() && self.by_age.is_empty() && self.to_sync.is_empty();
         memory.files_are_busy = self.in_flight > 0 || !has_none;
         memory.files_are_full = !self.without_room.is_empty();
+    }
+
+    /// Returns when entries that have been unwritten since `since_ms` are due.
+    fn aged_at_ms(&self, context: &ShardContext, since_ms: u64) -> u64 {
+        (since_ms + context.limits.write_behind_age_ms).max(self.next_aged_ms)
     }
 
     /// Returns the urgent partitions in round-robin order, starting after the one written last.
@@ -107,7 +128,13 @@ impl Storage {
         }
         let target = self.write_behind.to_sync.entry(group).or_insert(up_to);
         *target = up_to.max(*target);
+        self.write_behind.sync_candidates.insert(group);
         self.write_behind.note(&mut context.memory);
+    }
+
+    /// Returns whether more syncs are scheduled than can start at once.
+    pub(crate) fn has_sync_backlog(&self) -> bool {
+        self.write_behind.sync_candidates.len() > FILE_JOBS_MAX
     }
 
     /// Starts jobs up to the concurrency limit. `is_short` means that clients, or leaders on other nodes, are
@@ -126,8 +153,12 @@ impl Storage {
         self.deletions.ready().into_iter().for_each(|group| self.start_deletion(context, group));
         // Start syncs before appends. Otherwise a partition that is written all the time would never be
         // synced, and its WAL segments would never be freed.
-        let to_sync: Vec<RaftGroupId> = self.write_behind.to_sync.keys().copied().collect();
-        to_sync.into_iter().for_each(|group| self.start_sync(context, group));
+        while self.write_behind.in_flight < FILE_JOBS_MAX
+            && self.write_behind.syncs_in_flight < SYNCS_MAX
+            && let Some(group) = self.write_behind.sync_candidates.pop_first()
+        {
+            self.start_sync(context, group);
+        }
         let free = FILE_JOBS_MAX.saturating_sub(self.write_behind.in_flight);
         let ready = |group: &RaftGroupId| !context.partitions.get(group).is_some_and(|p| p.files.is_busy());
         let urgent: Vec<RaftGroupId> =
@@ -138,20 +169,30 @@ impl Storage {
     fn choose_by_age(&mut self, context: &mut ShardContext, is_short: bool) {
         let short = context.driver.tail_bytes() as u64 > context.limits.tail_bytes_max / 2 || is_short;
         while let Some((since_ms, group)) = self.write_behind.by_age.first().copied() {
-            let due = since_ms + context.limits.write_behind_age_ms <= context.now.mono_ms;
+            let due = self.write_behind.aged_at_ms(context, since_ms) <= context.now.mono_ms;
             let pressed = short && self.write_behind.urgent.len() < FILE_JOBS_MAX;
             if !due && !pressed {
                 return;
             }
             self.write_behind.by_age.pop_first();
-            self.write_behind.urgent.insert(group);
+            // The partition may have been written since, because of its size.
+            if context
+                .partitions
+                .get(&group)
+                .is_some_and(|p| p.unwritten_since_ms.is_some_and(|ms| ms <= since_ms))
+            {
+                self.write_behind.urgent.insert(group);
+                let (now_ms, next_ms) = (context.now.mono_ms, &mut self.write_behind.next_aged_ms);
+                *next_ms = (*next_ms).clamp(now_ms.saturating_sub(AGED_AT_ONCE * AGED_EVERY_MS), now_ms)
+                    + AGED_EVERY_MS;
+            }
         }
     }
 
     /// When the oldest unwritten entry is due.
     pub(crate) fn write_behind_due_ms(&self, context: &ShardContext) -> Option<u64> {
         let by_age = self.write_behind.by_age.first();
-        let due = by_age.map(|(since_ms, _)| since_ms + context.limits.write_behind_age_ms);
+        let due = by_age.map(|(since_ms, _)| self.write_behind.aged_at_ms(context, *since_ms));
         [due, self.write_behind.retry_at_ms].into_iter().flatten().min()
     }
 
@@ -217,11 +258,9 @@ impl Storage {
         if partition.files.written().index < target || partition.files.is_busy() {
             return;
         }
-        if self.write_behind.in_flight >= FILE_JOBS_MAX {
-            return;
-        }
         self.write_behind.to_sync.remove(&group);
         if let Some(job) = partition.files.sync() {
+            self.write_behind.syncs_in_flight += 1;
             self.start_file_job(context, group, job);
         }
     }
@@ -240,6 +279,10 @@ impl Storage {
 
     fn file_job_done(&mut self, context: &mut ShardContext, group: RaftGroupId, done: FileDone) {
         self.write_behind.in_flight -= 1;
+        self.write_behind.syncs_in_flight -= usize::from(matches!(done, FileDone::Synced(_)));
+        if self.write_behind.to_sync.contains_key(&group) {
+            self.write_behind.sync_candidates.insert(group);
+        }
         if let Some(files) = self.in_use.get_mut(&group) {
             // The partition is deleted, so the result of its last job is irrelevant.
             let _ = files.finished(done);

@@ -337,7 +337,7 @@ fn min_bytes_is_counted_across_shards() {
     let first = rig.topic(TOPIC, 2, &[]);
     let second = rig.group(TOPIC, 1);
     rig.fill(first, 1, 1_000);
-    let elsewhere = Some(SharedFetchBytes::default());
+    let elsewhere = Some(SharedFetch::default());
     let part = |group| FetchSlice { elsewhere: elsewhere.clone(), ..wanting(group, 0, 2_000, 1 << 20) };
     let one = waiting(&mut rig, part(first));
     let other = waiting(&mut rig, part(second));

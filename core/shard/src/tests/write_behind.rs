@@ -27,6 +27,24 @@ fn small_amounts_are_written_by_age_and_large_ones_at_once() {
 }
 
 #[test]
+fn the_files_of_many_slow_partitions_are_created_gradually() {
+    let mut rig = Rig::new();
+    let groups: Vec<_> = (0..60).map(|number| rig.topic(&format!("slow-{number}"), 1, &[])).collect();
+    for group in &groups {
+        rig.fill(*group, 1, 100);
+    }
+    let mut before = 0;
+    for _ in 0..150 {
+        rig.advance(8);
+        let written =
+            groups.iter().filter(|group| rig.shard.context.partitions[group].unwritten_bytes == 0).count();
+        assert!(written <= before + 10, "{before}, then {written}");
+        before = written;
+    }
+    assert_eq!(before, groups.len());
+}
+
+#[test]
 fn segments_are_closed_by_size_and_by_time() {
     let mut rig = Rig::new();
     let group = rig.topic(TOPIC, 1, &[("segment.bytes", "1048576"), ("segment.ms", "60000")]);

@@ -28,7 +28,7 @@ const EVICTABLE_AFTER_MS: u64 = 120_000;
 
 /// Maximum total number of partitions in the sessions of a shard. This bounds memory use, at about 100 bytes
 /// per partition.
-const PARTITIONS_MAX: usize = 500_000;
+pub(super) const PARTITIONS_MAX: usize = 500_000;
 
 /// A topic identifier: the name up to Fetch v12, the id from v13.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,28 +110,21 @@ impl Session {
         }
     }
 
-    fn put(&mut self, key: PartitionKey, wanted: Wanted) {
-        if let Some(slot) = self.places.get(&key).and_then(|place| self.slots.get_mut(place)) {
-            slot.wanted = wanted;
-            return;
+    /// Adds or changes a partition, and returns its slot.
+    fn put(&mut self, key: PartitionKey, wanted: Wanted) -> u64 {
+        if let Some(&place) = self.places.get(&key) {
+            self.slots.entry(place).and_modify(|slot| slot.wanted = wanted);
+            return place;
         }
         self.places.insert(key.clone(), self.next_place);
         self.slots.insert(self.next_place, Slot { key, wanted, told: Told::NOTHING });
         self.next_place += 1;
+        self.next_place - 1
     }
 
     fn remove(&mut self, key: &PartitionKey) {
         if let Some(place) = self.places.remove(key) {
             self.slots.remove(&place);
-        }
-    }
-
-    fn move_to_end(&mut self, key: &PartitionKey) {
-        let Some(place) = self.places.get_mut(key) else { return };
-        if let Some(slot) = self.slots.remove(place) {
-            *place = self.next_place;
-            self.slots.insert(self.next_place, slot);
-            self.next_place += 1;
         }
     }
 }
@@ -219,15 +212,54 @@ impl SessionCache {
     /// FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or FETCH_SESSION_TOPIC_ID_ERROR; the client
     /// then starts a new session.
     pub fn plan(&mut self, request: SessionRequest<'_>, now_ms: u64) -> Result<Plan, ErrorCode> {
+        let (mut plan, _) = self.accept(request, now_ms)?;
+        if plan.incremental {
+            let slots = self.slots(plan.session_id).into_iter();
+            plan.partitions = slots.filter_map(|slot| self.partition(plan.session_id, slot)).collect();
+        }
+        Ok(plan)
+    }
+
+    /// Like [`Self::plan`], but an incremental plan lists no partitions. Returns the slots that such a request
+    /// has added or changed instead.
+    pub(super) fn accept(
+        &mut self,
+        request: SessionRequest<'_>,
+        now_ms: u64,
+    ) -> Result<(Plan, Vec<u64>), ErrorCode> {
         if request.epoch == -1 || (request.id == 0 && request.epoch != 0) {
             self.close(&request);
-            return Ok(Plan { session_id: 0, incremental: false, partitions: request.partitions });
+            return Ok((
+                Plan { session_id: 0, incremental: false, partitions: request.partitions },
+                Vec::new(),
+            ));
         }
         if request.epoch == 0 {
             self.close(&request);
-            return Ok(self.open(request, now_ms));
+            return Ok((self.open(request, now_ms), Vec::new()));
         }
         self.continue_session(request, now_ms)
+    }
+
+    /// Returns the number of partitions of a request that was just accepted.
+    pub(super) fn size_of(&self, plan: &Plan) -> usize {
+        let session = self.sessions.get(&plan.session_id).filter(|_| plan.incremental);
+        session.map_or(plan.partitions.len(), |session| session.slots.len())
+    }
+
+    /// Returns the slots of all partitions of a session. Lower slots are served first.
+    pub(super) fn slots(&self, id: i32) -> Vec<u64> {
+        self.sessions.get(&id).into_iter().flat_map(|session| session.slots.keys().copied()).collect()
+    }
+
+    /// Returns the partition in a slot.
+    pub(super) fn partition(&self, id: i32, slot: u64) -> Option<(PartitionKey, Wanted)> {
+        self.sessions.get(&id)?.slots.get(&slot).map(|slot| (slot.key.clone(), slot.wanted))
+    }
+
+    /// Returns whether `epoch` is the next one of a session.
+    pub(super) fn expects(&self, id: i32, epoch: i32) -> bool {
+        self.sessions.get(&id).is_some_and(|session| session.epoch == epoch)
     }
 
     /// Removes a session so that it can move to another shard.
@@ -264,7 +296,11 @@ impl SessionCache {
         Plan { session_id: id, incremental: false, partitions: request.partitions }
     }
 
-    fn continue_session(&mut self, request: SessionRequest<'_>, now_ms: u64) -> Result<Plan, ErrorCode> {
+    fn continue_session(
+        &mut self,
+        request: SessionRequest<'_>,
+        now_ms: u64,
+    ) -> Result<(Plan, Vec<u64>), ErrorCode> {
         let session =
             self.sessions.get_mut(&request.id).filter(|session| session.who.as_ref() == request.who);
         let session = session.ok_or(ErrorCode::FetchSessionIdNotFound)?;
@@ -275,41 +311,51 @@ impl SessionCache {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
         let (before, has_invalid_name) = (session.slots.len(), has_invalid_name(&request));
-        for (key, wanted) in request.partitions {
-            session.put(key, wanted);
-        }
+        let changed = request.partitions.into_iter().map(|(key, wanted)| session.put(key, wanted)).collect();
         for key in &request.forgotten {
             session.remove(key);
         }
         session.used_ms = now_ms;
-        session.epoch = session.epoch.checked_add(1).unwrap_or(1);
+        session.epoch = next_epoch(session.epoch);
         self.partition_count = self.partition_count + session.slots.len() - before;
         if self.partition_count > PARTITIONS_MAX || has_invalid_name {
             self.drop_session(request.id);
             self.lost += 1;
             return Err(ErrorCode::FetchSessionIdNotFound);
         }
-        let partitions = session.slots.values().map(|slot| (slot.key.clone(), slot.wanted)).collect();
-        if session.slots.is_empty() {
+        let incremental = !session.slots.is_empty();
+        if !incremental {
             self.drop_session(request.id);
-            return Ok(Plan { session_id: 0, incremental: false, partitions });
         }
-        Ok(Plan { session_id: request.id, incremental: true, partitions })
+        let session_id = if incremental { request.id } else { 0 };
+        Ok((Plan { session_id, incremental, partitions: Vec::new() }, changed))
     }
 
     /// Records the partition state that is being reported, and returns whether an incremental response must
     /// include the partition. A partition that returned records moves to the end of the serving order.
     pub fn tell(&mut self, session_id: i32, key: &PartitionKey, told: Told, has_records: bool) -> bool {
-        let Some(session) = self.sessions.get_mut(&session_id) else { return true };
-        let Some(slot) = session.places.get(key).and_then(|place| session.slots.get_mut(place)) else {
-            return true;
-        };
-        let news = has_records || told.error || slot.told != told;
-        slot.told = told;
-        if has_records {
-            session.move_to_end(key);
+        self.report(session_id, key, told, has_records).is_none_or(|(_, is_news)| is_news)
+    }
+
+    /// Like [`Self::tell`], but also returns the partition's slot, or `None` if the session has none for it.
+    pub(super) fn report(
+        &mut self,
+        id: i32,
+        key: &PartitionKey,
+        told: Told,
+        has_records: bool,
+    ) -> Option<(u64, bool)> {
+        let session = self.sessions.get_mut(&id)?;
+        let place = session.places.get_mut(key)?;
+        if !has_records {
+            let before = std::mem::replace(&mut session.slots.get_mut(place)?.told, told);
+            return Some((*place, told.error || before != told));
         }
-        news
+        let slot = session.slots.remove(place)?;
+        *place = session.next_place;
+        session.slots.insert(*place, Slot { told, ..slot });
+        session.next_place += 1;
+        Some((*place, true))
     }
 
     fn close(&mut self, request: &SessionRequest<'_>) {
@@ -353,6 +399,11 @@ impl SessionCache {
             }
         }
     }
+}
+
+/// Returns the epoch of the request that follows one with `epoch`.
+pub(super) fn next_epoch(epoch: i32) -> i32 {
+    epoch.checked_add(1).unwrap_or(1)
 }
 
 /// Returns whether the request contains a name that is too long for a topic. Sessions never store such a

@@ -356,6 +356,30 @@ fn revoking_read_affects_fetch_sessions_and_waiting_fetches() {
 }
 
 #[test]
+fn revoking_read_affects_the_idle_partitions_that_a_fetch_skips() {
+    for first_epoch in [-1, 0] {
+        let mut rig = rig(&["a"]);
+        rig.allow(Read, Topic, "a");
+        let mut request = FetchRequest { session_epoch: first_epoch, max_wait_ms: 0, ..fetch(&[named("a")]) };
+        request.topics[0].partitions[0].fetch_offset = 9;
+        let mut refusals = |rig: &mut Rig| {
+            let (session_id, rows) = ask_fetch(rig, 12, &request, |_| {});
+            if session_id != 0 {
+                request.topics.clear();
+                (request.session_id, request.session_epoch) = (session_id, request.session_epoch + 1);
+            }
+            rows.iter().filter(|row| is_bare_refusal(row)).count()
+        };
+        assert!((0..4).all(|_| refusals(&mut rig) == 0));
+        assert_eq!(rig.asked.len(), 1, "only the first fetch reads the partition");
+        rig.forbid(Read, Topic, "a");
+        assert!((0..4).all(|_| refusals(&mut rig) == 1));
+        rig.allow(Read, Topic, "a");
+        assert_eq!(refusals(&mut rig), 0);
+    }
+}
+
+#[test]
 fn client_claiming_to_be_a_replica_is_treated_as_a_consumer() {
     let mut rig = rig(&["a", "b"]);
     rig.allow(Read, Topic, "a");

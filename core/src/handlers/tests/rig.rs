@@ -31,7 +31,7 @@ use crate::security::NodeSecurity;
 use crate::security::access::Access;
 use crate::shard::Event;
 use crate::shard::controller::{ControllerReply, ControllerRequest};
-use crate::shard::message::{FetchOutcome, ProduceOutcome, Reply, Request};
+use crate::shard::message::{FetchItem, FetchOutcome, ProduceOutcome, Reply, Request};
 
 /// A probe that reports every node as reachable.
 struct Present;
@@ -74,6 +74,7 @@ impl Rig {
             of_all: vec![metrics],
             share_sessions: Arc::default(),
             responses: Rc::new(chronik_net::connection::ResponseBudget::new(usize::MAX)),
+            watches: RefCell::default(),
             sessions: RefCell::new(SessionCache::new(10, 0, 1, 1)),
             security,
             password_thread: None,
@@ -156,13 +157,14 @@ impl Rig {
                 Request::Produce(slice) => Reply::Produce(
                     slice.items.iter().map(|_| ProduceOutcome::refused(ErrorCode::None)).collect(),
                 ),
-                Request::Fetch(slice) => Reply::Fetch(slice.items.iter().map(|_| found()).collect()),
+                Request::Fetch(slice) => Reply::Fetch(slice.items.iter().map(found).collect()),
                 Request::Controller { request, .. } => match *request {
                     ControllerRequest::AutoCreate(_) => {
                         Reply::Controller(Box::new(ControllerReply::AutoCreate(Vec::new())))
                     }
                     other => panic!("{other:?}"),
                 },
+                Request::FetchNow { .. } => continue,
                 other => panic!("{other:?}"),
             };
             self.context.router.answer(call.id, answer);
@@ -170,11 +172,11 @@ impl Rig {
     }
 }
 
-/// Returns the fetch result used for every partition.
-fn found() -> FetchOutcome {
+/// Returns the fetch result of a partition that ends at offset 9.
+fn found(item: &FetchItem) -> FetchOutcome {
     let mut outcome = FetchOutcome::refused(ErrorCode::None);
     outcome.high_watermark = KafkaOffset(9);
-    outcome.records = vec![Bytes::from_static(b"secret")];
+    outcome.records.extend((item.offset < outcome.high_watermark).then(|| Bytes::from_static(b"secret")));
     outcome
 }
 

@@ -4,8 +4,8 @@
 //! A shard runs entirely on one of these runtimes. Its code spawns tasks, sleeps and yields through the
 //! functions here, which dispatch to the current thread's runtime.
 //!
-//! The process's main thread starts the shards once. Each shard is pinned to its own core if there are enough
-//! cores and no CPU quota, and is otherwise unpinned. A panic on a shard aborts the process in every build
+//! The process's main thread starts the shards once. Each shard is pinned to its own core or unpinned, as
+//! [`ShardsConfig::cpus`] describes. A panic on a shard aborts the process in every build
 //! profile, because a broken invariant must stop the node rather than leave a shard partly running.
 
 use std::future::Future;
@@ -79,8 +79,8 @@ pub struct ShardsConfig {
     pub runtime: Runtime,
     /// Number of shards, at least one and at most [`SHARDS_MAX`].
     pub count: usize,
-    /// Cores to use. If empty, all cores that the process may run on. Shards are pinned if there are at least
-    /// as many cores as shards.
+    /// Cores to use. Shards are pinned if there are at least as many cores as shards. If empty, shards are
+    /// pinned only if there is exactly one for each core that the process may run on.
     pub cpus: Vec<usize>,
     /// Depth of each ring.
     pub ring_depth: usize,
@@ -228,8 +228,12 @@ where
     let cpus = if config.cpus.is_empty() { all.clone() } else { config.cpus.clone() };
     // Under a CPU quota, the cores are shared with other containers. If every container pinned its shards,
     // they would all use the first few cores.
-    let has_quota = config.cpus.is_empty() && usable_cpu_count() < available_cpus().len();
-    let pinned = config.count <= cpus.len() && !has_quota;
+    let has_quota = usable_cpu_count() < available_cpus().len();
+    let pinned = match config.cpus.is_empty() {
+        // With cores to spare, other nodes may run on the machine, and all would choose the first cores.
+        true => config.count == cpus.len() && !has_quota,
+        false => config.count <= cpus.len(),
+    };
     let mut threads = Vec::with_capacity(config.count);
     let mut starts = Vec::with_capacity(config.count);
     let (ready, all_ready) = mpsc::channel();

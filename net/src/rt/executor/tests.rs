@@ -80,10 +80,18 @@ fn yield_lets_timers_fire_even_if_the_task_is_woken_repeatedly() {
 }
 
 #[test]
-fn shards_are_pinned_only_with_enough_cores() {
-    let cores = available_cpus().len();
-    for (count, pinned) in [(1, cores >= 1), (cores + 1, false)] {
-        let shards = run_shards(&ShardsConfig::new(count), vec![(); count], move |context, ()| async move {
+fn shards_are_pinned_only_to_chosen_cores_or_to_all() {
+    let (all, cores) = (available_cpus(), available_cpus().len());
+    let has_quota = usable_cpu_count() < cores;
+    let cases = [
+        (1, vec![], cores == 1),
+        (cores, vec![], !has_quota),
+        (1, all.clone(), true),
+        (cores + 1, all, false),
+    ];
+    for (count, cpus, pinned) in cases {
+        let config = ShardsConfig { cpus, ..ShardsConfig::new(count) };
+        let shards = run_shards(&config, vec![(); count], move |context, ()| async move {
             assert_eq!(context.cpu.is_some(), pinned);
             if pinned {
                 assert_eq!(available_cpus().len(), 1);

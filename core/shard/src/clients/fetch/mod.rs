@@ -5,12 +5,14 @@
 //! so no wake-up is lost. Records below the tail are read by a helper thread, and the fetch is evaluated when
 //! its last read completes. Batches that compaction has emptied are skipped (`skipping.rs`). A backlog is
 //! read ahead (`ahead.rs`). Tiered records come from a cache, and a fetch waits for them as it does for new
-//! records (`remote.rs`).
+//! records (`remote.rs`). Partitions that have not changed are not read at all (`watch.rs`, `waking.rs`).
 
 mod ahead;
 mod found;
 mod remote;
 mod skipping;
+mod waking;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +27,8 @@ pub(super) use self::ahead::ReadsAhead;
 use self::found::Rest;
 use self::remote::read_remote;
 use self::skipping::{end_marker, hide_empty, skip_to};
+pub use self::watch::FetchWatch;
+pub(crate) use self::watch::{Marks, Watchers};
 use crate::clients::ClientRequests;
 use crate::context::ShardContext;
 use crate::message::{Call, FetchItem, FetchOutcome, FetchSlice, LeaderHint, Reply, Request};
@@ -114,12 +118,9 @@ impl PendingFetch {
     }
 
     fn decided(&mut self, now_ms: u64) -> bool {
-        let urgent = |outcome: &FetchOutcome| {
-            outcome.error != ErrorCode::None || outcome.diverging.is_some() || outcome.preferred.is_some()
-        };
         self.now
             || now_ms >= self.deadline_ms
-            || self.outcomes.iter().any(urgent)
+            || self.outcomes.iter().any(FetchOutcome::is_urgent)
             || self.found_bytes() >= u64::from(self.slice.min_bytes)
     }
 }
@@ -142,7 +143,9 @@ impl ClientRequests {
         // The first batch is returned regardless of this limit.
         let allowance = context.limits.fetch_bytes_max.saturating_sub(self.fetch_bytes) / 2;
         slice.max_bytes = slice.max_bytes.min(u32::try_from(allowance.max(1)).unwrap_or(u32::MAX));
-        slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
+        if !slice.items.is_empty() {
+            slice.min_bytes = slice.min_bytes.min(slice.max_bytes);
+        }
         let number = context.number();
         let mut budget = slice.max_bytes as usize;
         let mut empty_so_far = true;
@@ -178,6 +181,8 @@ impl ClientRequests {
             };
             return self.wait_for_contact(context, call, request, unsure);
         }
+        self.watch(context, &slice);
+        let is_marked = slice.awaited_marks().is_some_and(|marks| !marks.wait(call));
         let deadline_ms = context.now.mono_ms + remote::wait_ms(context, &slice);
         let items = slice.items.iter().zip(&outcomes);
         let found = items
@@ -194,7 +199,7 @@ impl ClientRequests {
             held_bytes: 0,
             deadline_ms,
             registered: false,
-            now: false,
+            now: is_marked,
             gone: Vec::new(),
             skipped,
             file_reads: BTreeMap::new(),
@@ -459,6 +464,9 @@ impl ClientRequests {
         let Some(mut pending) = self.fetches.remove(&fetch) else { return };
         self.fetch_calls.remove(&pending.call);
         self.fetch_bytes -= pending.held_bytes;
+        if let Some(marks) = pending.slice.awaited_marks() {
+            marks.stop_waiting();
+        }
         // ORDER: filter the list of aborted transactions only when all reads have completed. A read in flight
         // could still return records that belong to those transactions.
         pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
@@ -495,37 +503,10 @@ impl ClientRequests {
         fetches.into_iter().for_each(|fetch| self.fetch_due(context, fetch));
     }
 
-    /// Completes the fetches that wait for a partition that was removed from this shard.
-    pub(crate) fn partition_removed(
-        &mut self,
-        context: &mut ShardContext,
-        group: RaftGroupId,
-        fetches: BTreeSet<u64>,
-    ) {
-        for fetch in fetches {
-            self.read_again(context, fetch, &[group]);
-            self.decide_fetch(context, fetch);
-        }
-    }
-
     pub(crate) fn fetch_now(&mut self, context: &mut ShardContext, call: Call) {
         match self.fetch_calls.get(&call) {
             Some(number) => self.fetch_due(context, *number),
             None => self.commit_waits.hurry(call),
-        }
-    }
-
-    /// Rereads partitions whose high watermark, log start or leader has changed, for the fetches that wait on
-    /// them. A fetch is evaluated only after all its partitions are reread, so that one response includes
-    /// everything that was committed together.
-    pub(crate) fn wake_fetches(&mut self, context: &mut ShardContext, groups: &BTreeSet<RaftGroupId>) {
-        let mut woken: BTreeMap<u64, Vec<RaftGroupId>> = BTreeMap::new();
-        for (group, partition) in groups.iter().filter_map(|group| context.partitions.get_key_value(group)) {
-            partition.fetch_waiters.iter().for_each(|fetch| woken.entry(*fetch).or_default().push(*group));
-        }
-        for (fetch, groups) in woken {
-            self.read_again(context, fetch, &groups);
-            self.decide_fetch(context, fetch);
         }
     }
 

@@ -1,0 +1,76 @@
+//! Tells consumers that partitions have changed: marks their watchers, and rereads the fetches that wait on
+//! them. Runs on the shard that owns the partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_raft::leadership::Leadership;
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::RaftGroupId;
+
+use crate::Event;
+use crate::clients::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::{Call, FetchSlice, Request};
+use crate::partition::Partition;
+
+impl ClientRequests {
+    /// Registers a fetch's consumer with the partitions that it has just read.
+    pub(super) fn watch(&mut self, context: &mut ShardContext, slice: &FetchSlice) {
+        let Some(marks) = slice.marks() else { return };
+        let mut woken = Vec::new();
+        for item in &slice.items {
+            let Some(partition) = context.partitions.get_mut(&item.group) else { continue };
+            partition.watchers.register(marks);
+            // The next fetch must wait for the commit of these batches (core/docs/safety.md, rule 33).
+            if partition.has_uncommitted_acks() {
+                partition.watchers.mark(item.group, &mut woken);
+            }
+        }
+        self.wake_watchers(context, woken);
+    }
+
+    /// Handles partitions whose high watermark, log start or leader has changed. A fetch is evaluated only
+    /// after all its partitions are reread, so that one response includes everything that was committed
+    /// together.
+    pub(crate) fn wake_fetches(&mut self, context: &mut ShardContext, groups: &BTreeSet<RaftGroupId>) {
+        let mut waiting: BTreeMap<u64, Vec<RaftGroupId>> = BTreeMap::new();
+        let mut woken = Vec::new();
+        for &group in groups {
+            let Some(partition) = context.partitions.get_mut(&group) else { continue };
+            partition.fetch_waiters.iter().for_each(|fetch| waiting.entry(*fetch).or_default().push(group));
+            if !is_planted(Bug::LeaderChangeNotMarked)
+                || matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }))
+            {
+                partition.watchers.mark(group, &mut woken);
+            }
+        }
+        self.wake_watchers(context, woken);
+        for (fetch, groups) in waiting {
+            self.read_again(context, fetch, &groups);
+            self.decide_fetch(context, fetch);
+        }
+    }
+
+    /// Handles a partition that was removed from this shard.
+    pub(crate) fn partition_removed(&mut self, context: &mut ShardContext, partition: &mut Partition) {
+        let mut woken = Vec::new();
+        partition.watchers.mark(partition.group, &mut woken);
+        self.wake_watchers(context, woken);
+        for fetch in std::mem::take(&mut partition.fetch_waiters) {
+            self.read_again(context, fetch, &[partition.group]);
+            self.decide_fetch(context, fetch);
+        }
+    }
+
+    fn wake_watchers(&mut self, context: &mut ShardContext, woken: Vec<Call>) {
+        for fetch in woken {
+            if fetch.origin == context.id {
+                self.fetch_now(context, fetch);
+            } else {
+                // Id 0 means that no caller waits for a reply.
+                let (call, request) = (Call { origin: context.id, id: 0 }, Request::FetchNow { fetch });
+                context.out.messages.push((fetch.origin, Event::Request { call, request }));
+            }
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Lets a consumer's fetches skip the partitions that have not changed. Does no I/O.
+//!
+//! ```text
+//! connection's shard (FetchWatch)                      partition's shard (Watchers)
+//!   read, with the marks attached ───────────────────▶ registers the marks with the partition
+//!   keeps a summary of the outcome ◀──────────────────
+//!   answers from the summary …                         the partition changes:
+//!   drops the summary, and reads again ◀── mark ────── marks and unregisters all its watchers
+//! ```
+//! A fetch waits for marks with a part that has no partitions, on the connection's own shard.
+//!
+//! Invariants:
+//! - While a summary exists, the partition has its watcher or a mark is queued. Each registration causes at most
+//!   one mark, which bounds the queue.
+//! - A partition is marked before any client can learn of its change, even from an early acknowledgement.
+
+use std::sync::atomic::{Ordering, fence};
+use std::sync::{Arc, Weak};
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::{KafkaOffset, LeaderEpoch, RaftGroupId, RaftGroupMap};
+use crossbeam::queue::{ArrayQueue, SegQueue};
+
+use crate::message::{Call, FetchItem, FetchOutcome, Isolation, SharedFetch};
+
+/// The partitions of one consumer that have changed. Any shard may add to them.
+#[derive(Debug)]
+pub(crate) struct Marks {
+    changed: SegQueue<RaftGroupId>,
+    /// The part of a fetch that the next mark completes.
+    waiter: ArrayQueue<Call>,
+}
+
+impl Marks {
+    /// Lets the next mark complete `call`. Returns false if there is a mark already.
+    pub(super) fn wait(&self, call: Call) -> bool {
+        self.waiter.force_push(call);
+        // ORDER: with the fence in `Watchers::mark`, either this side sees the mark or that side sees the waiter.
+        fence(Ordering::SeqCst);
+        self.changed.is_empty()
+    }
+
+    pub(super) fn stop_waiting(&self) {
+        self.waiter.pop();
+    }
+}
+
+/// The consumers that have read a partition since it last changed.
+#[derive(Debug, Default)]
+pub(crate) struct Watchers(Vec<Weak<Marks>>);
+
+impl Watchers {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn register(&mut self, marks: &Arc<Marks>) {
+        if self.0.iter().any(|known| known.as_ptr() == Arc::as_ptr(marks)) {
+            return;
+        }
+        // A consumer leaves without notice, so departed ones are dropped before the list grows.
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|known| known.strong_count() > 0);
+        }
+        self.0.push(Arc::downgrade(marks));
+    }
+
+    /// Marks and unregisters all watchers, and adds the fetches that wait for a mark to `woken`.
+    pub(super) fn mark(&mut self, group: RaftGroupId, woken: &mut Vec<Call>) {
+        for marks in self.0.drain(..).filter_map(|marks| marks.upgrade()) {
+            marks.changed.push(group);
+            fence(Ordering::SeqCst);
+            woken.extend(marks.waiter.pop());
+        }
+    }
+}
+
+/// What a response reports about a partition without new records.
+#[derive(Debug)]
+struct Summary {
+    /// The read whose epochs the partition has accepted.
+    item: FetchItem,
+    high_watermark: KafkaOffset,
+    last_stable_offset: KafkaOffset,
+    log_start_offset: KafkaOffset,
+    /// The caller's name for the partition, once a fetch has relied on this summary.
+    tag: Option<u64>,
+}
+
+#[derive(Debug)]
+enum State {
+    Unknown,
+    Reading,
+    Known(Summary),
+}
+
+/// One consumer's summaries of the partitions that it has read.
+#[derive(Debug)]
+pub struct FetchWatch {
+    marks: Arc<Marks>,
+    partitions: RaftGroupMap<State>,
+}
+
+impl Default for FetchWatch {
+    fn default() -> Self {
+        let marks = Marks { changed: SegQueue::new(), waiter: ArrayQueue::new(1) };
+        Self { marks: Arc::new(marks), partitions: RaftGroupMap::default() }
+    }
+}
+
+impl FetchWatch {
+    /// Returns the shared state for the parts of the next fetch.
+    #[must_use]
+    pub fn share(&self) -> SharedFetch {
+        SharedFetch::watched(self.marks.clone())
+    }
+
+    /// Returns the number of partitions that were ever read.
+    #[must_use]
+    pub fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
+    /// Drops the summaries of the marked partitions, and returns the tags that [`Self::idle`] gave them. Every
+    /// fetch must begin with this.
+    pub fn take_changed(&mut self) -> Vec<u64> {
+        let mut tags = Vec::new();
+        while let Some(group) = self.marks.changed.pop() {
+            if let Some(State::Known(summary)) = self.partitions.insert(group, State::Unknown) {
+                tags.extend(summary.tag);
+            }
+        }
+        tags
+    }
+
+    /// Returns the outcome of an item if the summary shows that there is nothing to read.
+    pub fn idle(&mut self, item: &FetchItem, isolation: Isolation, tag: u64) -> Option<FetchOutcome> {
+        let Some(State::Known(summary)) = self.partitions.get_mut(&item.group) else { return None };
+        let Summary { item: accepted, high_watermark, last_stable_offset, log_start_offset, .. } = *summary;
+        let end = match isolation {
+            Isolation::ReadUncommitted => high_watermark,
+            Isolation::ReadCommitted => last_stable_offset,
+        };
+        let may_diverge = item.last_fetched_epoch != LeaderEpoch::UNKNOWN
+            && (item.last_fetched_epoch, item.offset) != (accepted.last_fetched_epoch, accepted.offset);
+        if !(end..=high_watermark).contains(&item.offset)
+            || item.current_epoch != accepted.current_epoch
+            || may_diverge
+        {
+            return None;
+        }
+        summary.tag = Some(tag);
+        Some(FetchOutcome {
+            high_watermark,
+            last_stable_offset,
+            log_start_offset,
+            ..FetchOutcome::refused(ErrorCode::None)
+        })
+    }
+
+    /// Records that a partition is being read with the state from [`Self::share`].
+    pub fn begin_read(&mut self, group: RaftGroupId) {
+        self.partitions.insert(group, State::Reading);
+    }
+
+    /// Keeps a summary of a read, unless the partition was marked meanwhile.
+    pub fn end_read(&mut self, item: FetchItem, outcome: &FetchOutcome) {
+        let FetchOutcome { high_watermark, last_stable_offset, log_start_offset, .. } = *outcome;
+        let is_ordinary = !outcome.is_urgent() && item.offset <= high_watermark;
+        if let Some(state @ State::Reading) = self.partitions.get_mut(&item.group).filter(|_| is_ordinary) {
+            *state = State::Known(Summary {
+                item,
+                high_watermark,
+                last_stable_offset,
+                log_start_offset,
+                tag: None,
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: RaftGroupId = RaftGroupId(7);
+
+    fn item(offset: i64) -> FetchItem {
+        let (current_epoch, last_fetched_epoch) = (LeaderEpoch(2), LeaderEpoch::UNKNOWN);
+        FetchItem {
+            group: GROUP,
+            offset: KafkaOffset(offset),
+            max_bytes: 1,
+            current_epoch,
+            last_fetched_epoch,
+        }
+    }
+
+    fn outcome() -> FetchOutcome {
+        let (high_watermark, last_stable_offset) = (KafkaOffset(9), KafkaOffset(5));
+        FetchOutcome { high_watermark, last_stable_offset, ..FetchOutcome::refused(ErrorCode::None) }
+    }
+
+    #[test]
+    fn a_summary_answers_only_at_the_end_and_with_the_accepted_epochs() {
+        let mut watch = FetchWatch::default();
+        watch.begin_read(GROUP);
+        watch.end_read(item(0), &outcome());
+        let mut idle_offsets = |isolation| {
+            (0..12).filter(|offset| watch.idle(&item(*offset), isolation, 0).is_some()).collect::<Vec<_>>()
+        };
+        assert_eq!(idle_offsets(Isolation::ReadUncommitted), [9]);
+        assert_eq!(idle_offsets(Isolation::ReadCommitted), [5, 6, 7, 8, 9]);
+        let epoch = LeaderEpoch(1);
+        for other in [
+            FetchItem { current_epoch: epoch, ..item(9) },
+            FetchItem { last_fetched_epoch: epoch, ..item(9) },
+        ] {
+            assert!(watch.idle(&other, Isolation::ReadUncommitted, 0).is_none());
+        }
+    }
+
+    #[test]
+    fn a_mark_during_a_read_leaves_no_summary() {
+        for is_taken_early in [false, true] {
+            let (mut watch, mut watchers) = (FetchWatch::default(), Watchers::default());
+            watch.begin_read(GROUP);
+            watchers.register(&watch.marks);
+            watchers.mark(GROUP, &mut Vec::new());
+            if is_taken_early {
+                watch.take_changed();
+            }
+            watch.end_read(item(9), &outcome());
+            watch.take_changed();
+            assert!(watch.idle(&item(9), Isolation::ReadUncommitted, 0).is_none());
+        }
+    }
+
+    #[test]
+    fn an_idle_partition_keeps_no_departed_or_repeated_watchers() {
+        let (staying, mut watchers) = (FetchWatch::default(), Watchers::default());
+        for _ in 0..1_000 {
+            watchers.register(&staying.marks);
+            watchers.register(&FetchWatch::default().marks);
+        }
+        assert!(watchers.0.len() <= 4);
+        watchers.mark(GROUP, &mut Vec::new());
+        assert_eq!(staying.marks.changed.len(), 1);
+    }
+}

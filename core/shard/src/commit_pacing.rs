@@ -1,0 +1,207 @@
+//! Spaces a shard's WAL writes while the machine throttles it. Pure.
+//!
+//! Group commit starts a WAL write as soon as the previous one is durable, so even a light load takes all the
+//! operations that a disk allows. A limit on those operations or on CPU time then stalls the shard at the end of
+//! each accounting period. A short interval between writes costs less latency than these stalls.
+//!
+//! Invariants: without repeated stalls there is no interval. An interval is given up as soon as the rate of
+//! records falls, because the producers then wait for each acknowledgement, or when a new load raises the rate.
+
+use std::ops::RangeInclusive;
+
+/// Minimum length of a measurement: the accounting period of Linux's CPU and disk limits.
+const SAMPLE_MS: u64 = 100;
+
+/// Number of WAL writes in which producers catch up after a stall.
+const CATCH_UP_WRITES: u64 = 4;
+
+/// A WAL write that takes this long has stalled.
+const STALL_MS: u64 = 5;
+
+/// The interval is this fraction of the stalls that it is meant to prevent, within these bounds.
+const STALL_PART: u64 = 8;
+const INTERVAL_MS: RangeInclusive<u64> = 2..=16;
+
+/// Time after which an interval is dropped, to see whether it is still needed.
+const KEPT_MS: u64 = 15_000;
+
+/// Number of intervals after which a steep fall of the rate ends them, without waiting for a whole sample.
+const EARLY_CHECK_INTERVALS: u64 = 10;
+
+/// Limit of the time until the next attempt, which doubles with each one that fails.
+const BACKOFF_MS_MAX: u64 = 6_400;
+
+/// After this many WAL writes without a stall, the load for which the attempts failed is over.
+const FORGIVEN_AFTER_WRITES: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Sample {
+    elapsed_ms: u64,
+    records: u64,
+    writes: u64,
+    longest_ms: u64,
+}
+
+impl Sample {
+    fn plus(self, other: Self) -> Self {
+        Self {
+            elapsed_ms: self.elapsed_ms + other.elapsed_ms,
+            records: self.records + other.records,
+            writes: self.writes + other.writes,
+            longest_ms: self.longest_ms.max(other.longest_ms),
+        }
+    }
+
+    /// Returns the rate of records in percent of another sample's.
+    fn percent_of(self, other: Self) -> u64 {
+        (self.records * 100).saturating_mul(other.elapsed_ms)
+            / other.records.saturating_mul(self.elapsed_ms).max(1)
+    }
+}
+
+/// An interval that is in use.
+#[derive(Clone, Copy, Debug)]
+struct Spacing {
+    interval_ms: u64,
+    before: Sample,
+    since: Sample,
+}
+
+/// The timing of one shard's WAL writes.
+#[derive(Debug, Default)]
+pub(crate) struct CommitPacing {
+    /// When the last WAL write began.
+    pub(crate) written_at_ms: u64,
+    sample_from_ms: u64,
+    sample: Sample,
+    /// Number of WAL writes since the last stall.
+    calm_writes: u64,
+    previous: Sample,
+    spacing: Option<Spacing>,
+    backoff_ms: u64,
+    retry_at_ms: u64,
+}
+
+impl CommitPacing {
+    /// Returns the minimum time between the starts of two WAL writes.
+    pub(crate) fn interval_ms(&self) -> u64 {
+        self.spacing.map_or(0, |spacing| spacing.interval_ms)
+    }
+
+    pub(crate) fn committed(&mut self, records: u64) {
+        self.sample.records += records;
+    }
+
+    /// Records that the last WAL write is durable.
+    pub(crate) fn write_done(&mut self, now_ms: u64) {
+        self.sample.writes += 1;
+        self.sample.longest_ms = self.sample.longest_ms.max(now_ms - self.written_at_ms);
+        self.sample.elapsed_ms = now_ms - self.sample_from_ms;
+        self.calm_writes = if now_ms - self.written_at_ms < STALL_MS { self.calm_writes + 1 } else { 0 };
+        // Just after a stall, the records that it held up are not counted yet.
+        let periods =
+            if self.calm_writes < CATCH_UP_WRITES { 4 } else { 1 + u64::from(self.spacing.is_some()) };
+        let is_complete = self.sample.elapsed_ms >= periods * SAMPLE_MS;
+        if is_complete || self.has_collapsed() {
+            let sample = std::mem::take(&mut self.sample);
+            self.sample_from_ms = now_ms;
+            match self.spacing.take() {
+                Some(spacing) => self.review(spacing, sample, now_ms),
+                None => self.consider(sample, now_ms),
+            }
+        }
+    }
+
+    fn has_collapsed(&self) -> bool {
+        self.spacing.is_some_and(|Spacing { interval_ms, before, since }| {
+            // Stalls do not count, because the producers catch up after them.
+            let spaced = Sample { elapsed_ms: self.sample.writes * interval_ms, ..self.sample };
+            since.writes == 0 && self.sample.writes >= EARLY_CHECK_INTERVALS && spaced.percent_of(before) < 70
+        })
+    }
+
+    fn consider(&mut self, sample: Sample, now_ms: u64) {
+        let previous = std::mem::replace(&mut self.previous, sample);
+        let (before, stall_ms) = (previous.plus(sample), previous.longest_ms.min(sample.longest_ms));
+        if self.calm_writes >= FORGIVEN_AFTER_WRITES {
+            (self.backoff_ms, self.retry_at_ms) = (0, 0);
+        }
+        let interval_ms = (stall_ms / STALL_PART).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
+        let saves_writes = before.writes * interval_ms > before.elapsed_ms;
+        let is_steady = (85..=115).contains(&sample.percent_of(previous));
+        if stall_ms >= STALL_MS && saves_writes && is_steady && now_ms >= self.retry_at_ms {
+            self.spacing = Some(Spacing { interval_ms, before, since: Sample::default() });
+            self.previous = Sample::default();
+        }
+    }
+
+    fn review(&mut self, spacing: Spacing, sample: Sample, now_ms: u64) {
+        let since = spacing.since.plus(sample);
+        if since.percent_of(spacing.before) < 95 {
+            self.backoff_ms = (self.backoff_ms * 2).clamp(SAMPLE_MS, BACKOFF_MS_MAX);
+            self.retry_at_ms = now_ms + self.backoff_ms;
+        } else if since.elapsed_ms < KEPT_MS && (75..=125).contains(&sample.percent_of(spacing.before)) {
+            self.spacing = Some(Spacing { since, ..spacing });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Default)]
+    struct Run {
+        pacing: CommitPacing,
+        now_ms: u64,
+    }
+
+    impl Run {
+        /// Writes for a minute to a disk that takes 1 ms, and allows `budget` writes in 100 ms. `records` gives
+        /// a write's records from the time since the last one. Returns the numbers of records and stalls.
+        fn minute(&mut self, budget: u64, records: impl Fn(u64) -> u64) -> (u64, u64) {
+            let (mut total, mut stalls, mut period, mut used) = (0, 0, 0, 0);
+            let end_ms = self.now_ms + 60_000;
+            while self.now_ms < end_ms {
+                self.now_ms = self.now_ms.max(self.pacing.written_at_ms + self.pacing.interval_ms());
+                let count =
+                    records(self.now_ms - std::mem::replace(&mut self.pacing.written_at_ms, self.now_ms));
+                (used, period) = (if period == self.now_ms / 100 { used + 1 } else { 1 }, self.now_ms / 100);
+                stalls += u64::from(used > budget);
+                self.now_ms = if used > budget { (period + 1) * 100 } else { self.now_ms + 1 };
+                self.pacing.write_done(self.now_ms);
+                self.pacing.committed(count);
+                total += count;
+            }
+            (total, stalls)
+        }
+    }
+
+    #[test]
+    fn a_fixed_rate_on_a_throttled_disk_rarely_stalls() {
+        for budget in [15, 40, 85] {
+            let (_, stalls) = Run::default().minute(budget, |waited_ms| 20 * waited_ms);
+            assert!(stalls < 60, "{stalls} of 600 periods stalled with {budget} writes in each");
+        }
+    }
+
+    #[test]
+    fn producers_that_wait_for_acknowledgements_keep_their_rate() {
+        for follows_a_fixed_rate in [false, true] {
+            let mut run = Run::default();
+            if follows_a_fixed_rate {
+                run.minute(85, |waited_ms| 20 * waited_ms);
+            }
+            let (records, _) = run.minute(85, |_| 100);
+            assert!(records >= 600 * 85 * 99, "{records}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_delayed_without_stalls() {
+        Run::default().minute(u64::MAX, |waited_ms| {
+            assert!(waited_ms <= 1);
+            20
+        });
+    }
+}

@@ -1,0 +1,251 @@
+//! Fetch: resolves the fetch session, splits the request by owning shard, and merges the results into one
+//! response within the byte limits.
+//!
+//! Runs on the connection's shard. An incremental fetch visits only the partitions that it names, that have
+//! changed, or that were not idle at the last response (`watches.rs`).
+//!
+//! Invariants: after any ACL change, every partition of a session is authorized again, as is a request that
+//! was waiting. A client that claims to be a replica is treated like any other client.
+
+mod reading;
+mod response;
+mod watches;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_net::codec::{ErrorCode, FetchPartition, FetchRequest, FetchResponse, RequestHeader, TopicRef};
+use chronik_net::rt::clock;
+use chronik_net::rt::executor::sleep;
+use chronik_security::acl::Operation;
+use chronik_security::principal::Principal;
+use chronik_wal::batch;
+use chronik_wal::types::{KafkaOffset, LeaderEpoch};
+
+use self::reading::Reading;
+use self::response::Responder;
+pub(crate) use self::watches::FetchWatches;
+use self::watches::{ConnectionWatch, SessionPosition};
+use super::fetch_session::{PartitionKey, Plan, SessionRequest, TopicKey, Wanted, next_epoch};
+use crate::handlers::authorization::topic_rights::{Subject, TopicAuthorizer, Waiting};
+use crate::handlers::context::{Connection, HandlerContext, group_of, resolve_topic};
+use crate::handlers::dispatch::{Later, Outcome, frame, frame_or_close};
+use crate::handlers::meter::Meter;
+use crate::handlers::users::login::STALE_ACLS_REASON;
+use crate::metadata::snapshot::Snapshot;
+use crate::security::access::Access;
+use crate::shard::clients::trim;
+use crate::shard::message::{FetchOutcome, FetchSlice, Isolation};
+
+/// First version with topic ids.
+const BY_ID_FROM: i16 = 13;
+/// First version in which a client sends its rack.
+const RACK_FROM: i16 = 11;
+/// First Fetch version to which a batch without records may be sent. kafka-go supports versions up to 10, and
+/// would rewind to offset 1 if a response contained only such a batch.
+const EMPTY_BATCH_FROM: i16 = 11;
+/// First version with fetch sessions. In earlier versions the session fields have defaults that mean "no
+/// session".
+const SESSIONS_FROM: i16 = 7;
+
+/// Delay of an empty response while the response memory budget is exhausted, so that the client does not
+/// spin.
+const NO_MEMORY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Plans the fetch and sends each owning shard its part. The returned future produces the response.
+pub fn start(
+    context: &Rc<HandlerContext>,
+    connection: &mut Connection,
+    header: RequestHeader,
+    request: FetchRequest,
+    meter: Meter,
+) -> Later {
+    let snapshot = context.router.snapshot();
+    let who = connection.client.identity().map(|identity| &identity.principal);
+    let session = session_request(&request, header.api_version, who);
+    let planned = context.sessions.borrow_mut().accept(session, clock::monotonic_ms());
+    context.count_sessions();
+    let (plan, slots) = match planned {
+        Ok(accepted) => accepted,
+        Err(error) => {
+            context.metrics.fetch_failed.add(1);
+            let response = FetchResponse { error, ..FetchResponse::default() };
+            return Box::pin(async move { frame(response.encode(&header)) });
+        }
+    };
+    connection.session_id = plan.session_id;
+    let max_bytes = request.max_bytes.min(snapshot.config.fetch_max_bytes);
+    let max_bytes = u32::try_from(max_bytes).unwrap_or(0).min(meter.fetch_bytes_max());
+    let max_bytes = max_bytes.min(context.response_allowance().max(1));
+    let limits = limits(&request, max_bytes);
+    let position = SessionPosition {
+        id: plan.session_id,
+        epoch: request.session_epoch,
+        isolation: limits.isolation,
+        acl_version: snapshot.security.changes,
+    };
+    let next = SessionPosition { epoch: next_epoch(position.epoch), ..position };
+    let (api, is_incremental, connection_id) = (header.api.name(), plan.incremental, connection.id);
+    let rack = Some(&*request.rack_id).filter(|rack| header.api_version >= RACK_FROM && !rack.is_empty());
+    let partition_count = context.sessions.borrow().size_of(&plan);
+    let watch = context.watches.borrow_mut().take(connection_id, rack, &snapshot, partition_count);
+    let mut authorizer =
+        TopicAuthorizer { context, connection, snapshot: &snapshot, api, operation: Operation::Read };
+    let mut reading = prepare(&mut authorizer, watch, (plan, slots), position, limits);
+    connection.note_owners(&context.router, reading.watch.owners.iter().copied());
+    reading.send(&context.router, false);
+    let context = context.clone();
+    let listener = connection.listener.clone();
+    let client = Waiting::new(&context, connection, &snapshot);
+    Box::pin(async move {
+        reading.complete(&context, &snapshot, is_incremental.then_some(next)).await;
+        if client.as_ref().is_some_and(|client| client.is_turned_away(&context)) {
+            return Outcome::Refuse(STALE_ACLS_REASON);
+        }
+        if let Some(access) = client.and_then(|client| client.changed_access(&context, api)) {
+            withhold(&access, &snapshot, &mut reading);
+        }
+        fit_records(&context, &mut reading.outcomes, header.api_version, max_bytes).await;
+        let may_send = meter.may_send(|| record_bytes(&reading.outcomes));
+        let is_orphaned = may_send && reading.outcomes.iter().any(|outcome| outcome.is_orphaned);
+        let responder = Responder { context: &context, next, is_incremental };
+        let mut response = match may_send {
+            true => responder.respond(&mut reading, &snapshot, &listener),
+            false => responder.throttle(&mut reading),
+        };
+        if !reading.is_refused {
+            reading.watch.expected = is_incremental.then_some(next);
+            context.watches.borrow_mut().put(connection_id, reading.watch);
+        }
+        response.throttle_time_ms = meter.throttle_ms();
+        frame_or_close(response.encode(&header), is_orphaned)
+    })
+}
+
+/// Removes the records that the client's version, its byte limit or the memory budget does not allow.
+async fn fit_records(context: &HandlerContext, outcomes: &mut [FetchOutcome], version: i16, max_bytes: u32) {
+    if version < EMPTY_BATCH_FROM {
+        let is_empty = |piece: &Bytes| batch::peek(piece).is_ok_and(|info| info.is_without_records());
+        outcomes.iter_mut().for_each(|outcome| outcome.records.retain(|piece| !is_empty(piece)));
+    }
+    let allowance = context.response_allowance();
+    trim(outcomes, max_bytes.min(allowance) as usize);
+    if allowance == 0 {
+        outcomes.iter_mut().for_each(|outcome| outcome.records = Vec::new());
+        sleep(NO_MEMORY_PAUSE).await;
+    }
+}
+
+fn record_bytes(outcomes: &[FetchOutcome]) -> usize {
+    outcomes.iter().flat_map(|outcome| &outcome.records).map(Bytes::len).sum()
+}
+
+fn session_request<'a>(
+    request: &FetchRequest,
+    version: i16,
+    who: Option<&'a Principal>,
+) -> SessionRequest<'a> {
+    let (id, epoch) =
+        if version >= SESSIONS_FROM { (request.session_id, request.session_epoch) } else { (0, -1) };
+    let mut partitions = Vec::new();
+    for topic in &request.topics {
+        let key = topic_key(&topic.topic);
+        for partition in &topic.partitions {
+            let key = PartitionKey { topic: key.clone(), partition: partition.partition };
+            partitions.push((key, wanted(partition)));
+        }
+    }
+    let mut forgotten = Vec::new();
+    for topic in &request.forgotten_topics {
+        let key = topic_key(&topic.topic);
+        let keys = topic.partitions.iter().map(|p| PartitionKey { topic: key.clone(), partition: *p });
+        forgotten.extend(keys);
+    }
+    SessionRequest { who, id, epoch, by_id: version >= BY_ID_FROM, partitions, forgotten }
+}
+
+/// Copies a topic's name or id out of the request frame, because the session outlives the frame.
+fn topic_key(topic: &TopicRef) -> TopicKey {
+    match topic {
+        TopicRef::Name(name) => TopicKey::Name(Bytes::copy_from_slice(name.as_bytes())),
+        TopicRef::Id(id) => TopicKey::Id(*id),
+    }
+}
+
+fn wanted(partition: &FetchPartition) -> Wanted {
+    Wanted {
+        offset: KafkaOffset(partition.fetch_offset),
+        max_bytes: u32::try_from(partition.partition_max_bytes).unwrap_or(0),
+        current_epoch: LeaderEpoch(partition.current_leader_epoch),
+        last_fetched_epoch: LeaderEpoch(partition.last_fetched_epoch),
+    }
+}
+
+fn limits(request: &FetchRequest, max_bytes: u32) -> FetchSlice {
+    FetchSlice {
+        // A response never exceeds `max_bytes`, so the fetch must not wait for more than that.
+        min_bytes: u32::try_from(request.min_bytes).unwrap_or(0).min(max_bytes),
+        max_bytes,
+        max_wait_ms: u32::try_from(request.max_wait_ms).unwrap_or(0),
+        isolation: if request.isolation_level == 1 {
+            Isolation::ReadCommitted
+        } else {
+            Isolation::ReadUncommitted
+        },
+        items: Vec::new(),
+        elsewhere: None,
+    }
+}
+
+/// Selects, authorizes and resolves the partitions that the response may report. `slots` are those that an
+/// incremental request names.
+fn prepare(
+    authorizer: &mut TopicAuthorizer<'_>,
+    mut watch: Box<ConnectionWatch>,
+    (plan, mut slots): (Plan, Vec<u64>),
+    position: SessionPosition,
+    limits: FetchSlice,
+) -> Reading {
+    let (context, snapshot) = (authorizer.context, authorizer.snapshot);
+    let sessions = context.sessions.borrow();
+    let partition_count = sessions.size_of(&plan);
+    slots.append(&mut watch.partitions.take_changed());
+    slots.append(&mut watch.active);
+    let is_continued = watch.expected.take() == Some(position);
+    if !plan.incremental {
+        slots.clear();
+    } else if !is_continued {
+        slots = sessions.slots(plan.session_id);
+    }
+    slots.sort_unstable();
+    slots.dedup();
+    let entry_count = slots.len() + plan.partitions.len();
+    if entry_count >= partition_count {
+        watch.owners.clear();
+    }
+    let mut reading = Reading::new(watch, limits, partition_count, entry_count);
+    let in_session =
+        slots.into_iter().filter_map(|slot| Some((slot, sessions.partition(plan.session_id, slot)?)));
+    let mut last_topic = None;
+    for (slot, (key, wanted)) in (0..).zip(plan.partitions).chain(in_session) {
+        last_topic.take_if(|(last, _)| *last != key.topic);
+        let (_, topic) = last_topic.get_or_insert_with(|| match authorizer.may(&key.topic) {
+            true => (key.topic.clone(), resolve_topic(snapshot, &key.topic)),
+            false => (key.topic.clone(), Err(ErrorCode::TopicAuthorizationFailed)),
+        });
+        let group = topic.and_then(|topic| group_of(topic, key.partition));
+        reading.add(&context.router, slot, (key, wanted), group);
+    }
+    reading
+}
+
+/// Replaces the results that the client is no longer authorized to read with an error.
+fn withhold(access: &Access, snapshot: &Snapshot, reading: &mut Reading) {
+    for (entry, outcome) in reading.entries.iter().zip(&mut reading.outcomes) {
+        let named = Subject::from(&entry.key.topic).resource(snapshot);
+        if named.is_some_and(|(resource, name)| !access.may(Operation::Read, resource, name)) {
+            *outcome = FetchOutcome::refused(ErrorCode::TopicAuthorizationFailed);
+        }
+    }
+}

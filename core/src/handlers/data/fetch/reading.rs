@@ -1,0 +1,248 @@
+//! Collects the outcomes of one fetch, on the connection's shard. Idle partitions are answered from their
+//! summaries. The others are read by their shards, as are those that change while the fetch waits.
+//!
+//! The parts of a fetch share a count of the available bytes. As soon as one part replies, the others stop
+//! waiting, so a fetch from many shards waits no longer than a fetch from one.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use chronik_net::codec::ErrorCode;
+use chronik_net::rt::clock;
+use chronik_net::rt::event::OneShotReceiver;
+use chronik_wal::types::{RaftGroupId, ShardId};
+
+use super::watches::{ConnectionWatch, SessionPosition};
+use crate::handlers::context::{HandlerContext, resolve_key};
+use crate::handlers::data::fetch_session::{PartitionKey, Wanted};
+use crate::handlers::gather::slice_for;
+use crate::metadata::snapshot::Snapshot;
+use crate::runtime::router::Router;
+use crate::shard::message::{Call, FetchItem, FetchOutcome, FetchSlice, Reply, Request};
+
+/// A fetch that waits for many bytes gets a part for each change. Beyond this number of parts, it has all its
+/// partitions read and waits on their shards.
+const PARTS_MAX: usize = 64;
+
+/// The wait for marks while other parts keep the fetch's deadline, which tiered storage may extend.
+const OPEN_ENDED_WAIT_MS: u32 = 60_000;
+
+/// A partition that the response may report.
+pub(super) struct Entry {
+    /// The partition's slot in the session, or its index in a full request.
+    pub(super) slot: u64,
+    pub(super) key: PartitionKey,
+    /// `None` if the partition is unknown or not authorized.
+    pub(super) item: Option<FetchItem>,
+    is_idle: bool,
+}
+
+/// A request to one shard.
+struct Part {
+    shard: ShardId,
+    call: Call,
+    entries: Vec<usize>,
+    reply: OneShotReceiver<Reply>,
+}
+
+/// The replies that have arrived together.
+#[derive(Default)]
+struct Replies {
+    has_outcomes: bool,
+    has_marks: bool,
+}
+
+/// A fetch whose outcomes are being collected.
+pub(super) struct Reading {
+    pub(super) watch: Box<ConnectionWatch>,
+    pub(super) entries: Vec<Entry>,
+    /// In the order of `entries`.
+    pub(super) outcomes: Vec<FetchOutcome>,
+    /// Whether the shard has refused to wait for marks, because it is overloaded or stopping.
+    pub(super) is_refused: bool,
+    /// The limits of each part, without items.
+    limits: FetchSlice,
+    deadline_ms: u64,
+    /// Number of the fetch's partitions that no shard is reading.
+    idle_count: usize,
+    /// The slots that were added while waiting. The entries before theirs are sorted by slot.
+    late_slots: BTreeSet<u64>,
+    unsent: Vec<(ShardId, Vec<usize>)>,
+    parts: Vec<Part>,
+    marks_wait: Option<Part>,
+}
+
+impl Reading {
+    /// Begins a fetch of `partition_count` partitions, of which `entry_count` will be added.
+    pub(super) fn new(
+        watch: Box<ConnectionWatch>,
+        limits: FetchSlice,
+        partition_count: usize,
+        entry_count: usize,
+    ) -> Self {
+        let wait_ms = if limits.min_bytes == 0 { 0 } else { limits.max_wait_ms };
+        Self {
+            limits: FetchSlice { max_wait_ms: wait_ms, elsewhere: Some(watch.partitions.share()), ..limits },
+            watch,
+            entries: Vec::with_capacity(entry_count),
+            outcomes: Vec::with_capacity(entry_count),
+            is_refused: false,
+            deadline_ms: clock::monotonic_ms() + u64::from(wait_ms),
+            idle_count: partition_count,
+            late_slots: BTreeSet::new(),
+            unsent: Vec::new(),
+            parts: Vec::new(),
+            marks_wait: None,
+        }
+    }
+
+    /// Adds a partition, given its Raft group or the reason to reject it.
+    pub(super) fn add(
+        &mut self,
+        router: &Router,
+        slot: u64,
+        (key, wanted): (PartitionKey, Wanted),
+        group: Result<RaftGroupId, ErrorCode>,
+    ) {
+        let Wanted { offset, max_bytes, current_epoch, last_fetched_epoch } = wanted;
+        let item =
+            group.map(|group| FetchItem { group, offset, max_bytes, current_epoch, last_fetched_epoch });
+        self.entries.push(Entry { slot, key, item: item.ok(), is_idle: item.is_ok() });
+        let item = match item {
+            Ok(item) => item,
+            Err(error) => {
+                // Report errors to the client immediately.
+                (self.limits.max_wait_ms, self.deadline_ms) = (0, 0);
+                return self.outcomes.push(FetchOutcome::refused(error));
+            }
+        };
+        if self.watch.owners.len() < 2 && !self.watch.owners.contains(&router.owner(item.group)) {
+            self.watch.owners.push(router.owner(item.group));
+        }
+        match self.watch.partitions.idle(&item, self.limits.isolation, slot) {
+            Some(outcome) => self.outcomes.push(outcome),
+            None => {
+                self.outcomes.push(unanswered());
+                self.read(router, self.entries.len() - 1);
+            }
+        }
+    }
+
+    /// Queues an idle entry for its shard.
+    fn read(&mut self, router: &Router, index: usize) {
+        let entry = &mut self.entries[index];
+        let Some(item) = entry.item.filter(|_| entry.is_idle) else { return };
+        entry.is_idle = false;
+        self.outcomes[index] = unanswered();
+        self.idle_count = self.idle_count.saturating_sub(1);
+        self.watch.partitions.begin_read(item.group);
+        slice_for(&mut self.unsent, router.owner(item.group), Vec::new).push(index);
+    }
+
+    /// Sends the queued entries to their shards. Unless `is_last`, also waits for the other partitions' marks.
+    pub(super) fn send(&mut self, router: &Router, is_last: bool) {
+        for (shard, entries) in std::mem::take(&mut self.unsent) {
+            self.parts.push(self.ask(router, shard, entries, self.limits.max_wait_ms));
+        }
+        let wait_ms = if self.parts.is_empty() { self.limits.max_wait_ms } else { OPEN_ENDED_WAIT_MS };
+        if !is_last && self.idle_count > 0 && wait_ms > 0 {
+            self.marks_wait = Some(self.ask(router, router.shard(), Vec::new(), wait_ms));
+        }
+    }
+
+    fn ask(&self, router: &Router, shard: ShardId, entries: Vec<usize>, max_wait_ms: u32) -> Part {
+        let items = entries.iter().filter_map(|index| self.entries[*index].item).collect();
+        let slice = FetchSlice { items, max_wait_ms, ..self.limits.clone() };
+        let request = match self.watch.rack.clone() {
+            Some(rack) => Request::FetchFrom { slice, rack },
+            None => Request::Fetch(slice),
+        };
+        let (call, reply) = router.ask(shard, request);
+        Part { shard, call, entries, reply }
+    }
+
+    /// Waits until the response is due and every part has replied. `next` is set for an incremental fetch.
+    pub(super) async fn complete(
+        &mut self,
+        context: &HandlerContext,
+        snapshot: &Snapshot,
+        next: Option<SessionPosition>,
+    ) {
+        let mut is_due = false;
+        while !self.parts.is_empty() || self.marks_wait.is_some() {
+            let replies = std::future::poll_fn(|waker| self.poll_replies(waker)).await;
+            if is_due {
+                continue;
+            }
+            is_due = replies.has_outcomes || self.is_refused || self.limits.has_enough();
+            if replies.has_marks {
+                let left_ms = self.deadline_ms.saturating_sub(clock::monotonic_ms());
+                self.limits.max_wait_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
+                self.read_changed(context, snapshot, next);
+                self.send(&context.router, is_due);
+            }
+            if is_due {
+                for part in self.parts.iter().chain(&self.marks_wait.take()) {
+                    context.router.tell(part.shard, Request::FetchNow { fetch: part.call });
+                }
+            }
+        }
+    }
+
+    fn poll_replies(&mut self, waker: &mut Context<'_>) -> Poll<Replies> {
+        let mut replies = Replies::default();
+        self.parts.retain_mut(|part| {
+            let Poll::Ready(reply) = Pin::new(&mut part.reply).poll(waker) else { return true };
+            replies.has_outcomes = true;
+            let Some(Reply::Fetch(outcomes)) = reply else { return false };
+            for (index, outcome) in part.entries.iter().zip(outcomes) {
+                if let Some(item) = self.entries[*index].item {
+                    self.watch.partitions.end_read(item, &outcome);
+                }
+                self.outcomes[*index] = outcome;
+            }
+            false
+        });
+        if let Some(Poll::Ready(reply)) =
+            self.marks_wait.as_mut().map(|part| Pin::new(&mut part.reply).poll(waker))
+        {
+            self.is_refused = !matches!(reply, Some(Reply::Fetch(_)));
+            (self.marks_wait, replies.has_marks) = (None, true);
+        }
+        if replies.has_outcomes || replies.has_marks { Poll::Ready(replies) } else { Poll::Pending }
+    }
+
+    /// Queues the partitions that were marked while the fetch waited.
+    fn read_changed(&mut self, context: &HandlerContext, snapshot: &Snapshot, next: Option<SessionPosition>) {
+        let sessions = context.sessions.borrow();
+        // If another connection has continued the session, it may hold partitions that were never authorized.
+        let session = next.filter(|next| sessions.expects(next.id, next.epoch)).map(|next| next.id);
+        let mut slots = self.watch.partitions.take_changed();
+        if self.parts.len() >= PARTS_MAX {
+            slots = session.map_or_else(
+                || self.entries.iter().map(|entry| entry.slot).collect(),
+                |id| sessions.slots(id),
+            );
+        }
+        slots.sort_unstable();
+        for slot in slots {
+            let sorted = &self.entries[..self.entries.len() - self.late_slots.len()];
+            if let Ok(index) = sorted.binary_search_by_key(&slot, |entry| entry.slot) {
+                self.read(&context.router, index);
+            } else if let Some(partition) = session.and_then(|id| sessions.partition(id, slot))
+                && self.late_slots.insert(slot)
+            {
+                // An idle partition was authorized under the same ACLs as this request.
+                let group = resolve_key(snapshot, &partition.0);
+                self.add(&context.router, slot, partition, group);
+                self.read(&context.router, self.entries.len() - 1);
+            }
+        }
+    }
+}
+
+/// Returns the outcome of a partition whose shard cannot serve the request.
+fn unanswered() -> FetchOutcome {
+    FetchOutcome::refused(ErrorCode::NotLeaderOrFollower)
+}

@@ -1,0 +1,120 @@
+//! Builds the response to a fetch, and records in its session what the client has been told. Runs on the
+//! connection's shard.
+//!
+//! Invariant: after an incremental fetch, each partition of the session is either active or will be marked.
+
+use chronik_net::codec::{
+    AbortedTransaction, CurrentLeader, EpochEndOffset, ErrorCode, FetchPartitionResponse, FetchResponse,
+    FetchTopicResponse, TopicRef,
+};
+use chronik_wal::producer_state;
+
+use super::reading::{Entry, Reading};
+use super::watches::SessionPosition;
+use crate::handlers::context::HandlerContext;
+use crate::handlers::data::fetch_session::{Told, TopicKey};
+use crate::handlers::data::produce::endpoints;
+use crate::metadata::snapshot::Snapshot;
+use crate::shard::message::{FetchOutcome, Isolation};
+
+/// The form of one response.
+pub(super) struct Responder<'a> {
+    pub(super) context: &'a HandlerContext,
+    /// The session's next request. Its id is 0 without a session.
+    pub(super) next: SessionPosition,
+    pub(super) is_incremental: bool,
+}
+
+impl Responder<'_> {
+    pub(super) fn respond(
+        &self,
+        reading: &mut Reading,
+        snapshot: &Snapshot,
+        listener: &str,
+    ) -> FetchResponse {
+        let SessionPosition { id, epoch, isolation, .. } = self.next;
+        let mut response = FetchResponse { session_id: id, ..FetchResponse::default() };
+        let mut sessions = self.context.sessions.borrow_mut();
+        // A fetch that another connection has overtaken must not move the slots on which that one relies.
+        let is_current = sessions.expects(id, epoch);
+        let (mut leaders, mut failed, mut last_topic) = (Vec::new(), 0, None);
+        for (Entry { key, item, .. }, outcome) in reading.entries.drain(..).zip(reading.outcomes.drain(..)) {
+            let told = Told {
+                high_watermark: outcome.high_watermark,
+                log_start_offset: outcome.log_start_offset,
+                error: outcome.error != ErrorCode::None,
+            };
+            failed += u64::from(told.error);
+            let reported = is_current.then(|| sessions.report(id, &key, told, !outcome.records.is_empty()));
+            if let Some((slot, is_news)) = reported.flatten().filter(|_| self.is_incremental) {
+                if item.and_then(|item| reading.watch.partitions.idle(&item, isolation, slot)).is_none() {
+                    reading.watch.active.push(slot);
+                }
+                if !is_news && outcome.diverging.is_none() && outcome.preferred.is_none() {
+                    continue;
+                }
+            }
+            leaders.extend(outcome.leader.map(|leader| leader.node.0));
+            let partition = partition_response(key.partition, outcome, isolation == Isolation::ReadCommitted);
+            match response.topics.last_mut().filter(|_| last_topic.as_ref() == Some(&key.topic)) {
+                Some(last) => last.partitions.push(partition),
+                None => {
+                    response.topics.push(FetchTopicResponse {
+                        topic: topic_ref(&key.topic),
+                        partitions: vec![partition],
+                    });
+                    last_topic = Some(key.topic);
+                }
+            }
+        }
+        self.context.metrics.fetch_failed.add(failed);
+        response.node_endpoints = endpoints(leaders.into_iter(), snapshot, listener);
+        response
+    }
+
+    /// Builds the empty response for a client that is over its quota.
+    ///
+    /// A new session is dropped, because a client treats a first response without partitions as "no session" and
+    /// starts over. An existing session is unchanged, so its next response still reports every pending update.
+    pub(super) fn throttle(&self, reading: &mut Reading) -> FetchResponse {
+        if !self.is_incremental {
+            drop(self.context.sessions.borrow_mut().take(self.next.id));
+            self.context.count_sessions();
+            return FetchResponse::default();
+        }
+        reading.watch.active.extend(reading.entries.iter().map(|entry| entry.slot));
+        FetchResponse { session_id: self.next.id, ..FetchResponse::default() }
+    }
+}
+
+fn topic_ref(key: &TopicKey) -> TopicRef {
+    match key {
+        // The name was decoded from a string, so it is valid UTF-8.
+        TopicKey::Name(name) => TopicRef::Name(String::from_utf8_lossy(name).into_owned().into()),
+        TopicKey::Id(id) => TopicRef::Id(*id),
+    }
+}
+
+fn partition_response(
+    partition: i32,
+    outcome: FetchOutcome,
+    is_committed_only: bool,
+) -> FetchPartitionResponse {
+    let mut response = FetchPartitionResponse::refused(partition, outcome.error);
+    response.high_watermark = outcome.high_watermark.0;
+    response.last_stable_offset = outcome.last_stable_offset.0;
+    response.log_start_offset = outcome.log_start_offset.0;
+    let aborted = |aborted: &producer_state::AbortedTransaction| AbortedTransaction {
+        producer_id: aborted.producer_id,
+        first_offset: aborted.first_offset.0,
+    };
+    response.aborted_transactions = (is_committed_only && outcome.error == ErrorCode::None)
+        .then(|| outcome.aborted.iter().map(aborted).collect());
+    response.diverging_epoch =
+        outcome.diverging.map(|(epoch, end)| EpochEndOffset { epoch: epoch.0, end_offset: end.0 });
+    response.current_leader =
+        outcome.leader.map(|leader| CurrentLeader { leader_id: leader.node.0, leader_epoch: leader.epoch.0 });
+    response.preferred_read_replica = outcome.preferred.map_or(-1, |node| node.0);
+    response.records = outcome.records;
+    response
+}

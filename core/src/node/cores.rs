@@ -1,0 +1,48 @@
+//! Restricts the node to the cores of its `cores` setting. Runs on the main thread.
+//!
+//! ORDER: this precedes the start of all other threads, which inherit the restriction.
+
+use chronik_net::rt::executor::available_cpus;
+use rustix::thread::{CpuSet, sched_setaffinity};
+
+/// Applies the setting. An empty list leaves all cores.
+pub(super) fn restrict_to(cores: &[usize]) -> Result<(), String> {
+    if cores.is_empty() {
+        return Ok(());
+    }
+    let available = available_cpus();
+    if let Some(missing) = cores.iter().find(|core| !available.contains(core)) {
+        let ranges = available.chunk_by(|core, next| core + 1 == *next).map(|range| match range {
+            [first, .., last] => format!("{first}-{last}"),
+            _ => range[0].to_string(),
+        });
+        return Err(format!(
+            "the setting cores names core {missing}, but this process may run only on {}: list core numbers \
+             from those, not a count",
+            ranges.collect::<Vec<_>>().join(",")
+        ));
+    }
+    let mut set = CpuSet::new();
+    cores.iter().for_each(|core| set.set(*core));
+    sched_setaffinity(None, &set)
+        .map_err(|error| format!("cannot apply the setting cores: {error}; remove it"))?;
+    tracing::info!(?cores, "this node runs only on the listed cores");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_threads_inherit_the_cores_and_a_missing_core_is_named() {
+        let last = *available_cpus().last().unwrap();
+        restrict_to(&[last]).unwrap();
+        assert_eq!(std::thread::spawn(available_cpus).join().unwrap(), [last]);
+        let error = restrict_to(&[last, last + 1]).unwrap_err();
+        assert!(
+            error.contains(&format!("core {}, but this process may run only on {last}:", last + 1)),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,320 @@
+//! A [`Disk`] whose operations wait for the [`IoScheduler`]. Used by helper threads.
+//!
+//! Invariant: it changes only the size and the time of operations, never their order or their result.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
+
+use super::IoScheduler;
+
+/// Reads below this size, as of indexes and batch headers, are not scheduled.
+const READ_BYTES_MIN: usize = 64 << 10;
+
+/// Up to this many bytes in the page cache are left to the sync.
+const SYNCED_AT_ONCE_BYTES: u64 = 256 << 10;
+
+/// A larger file is freed in steps, because a disk that discards its blocks does nothing else meanwhile.
+const FREED_AT_ONCE_BYTES: u64 = 2 << 20;
+
+/// Number of bytes freed in place of one that is written.
+const FREED_PER_BYTE: u64 = 16;
+
+/// The node's disk, as background work sees it.
+pub(crate) struct ScheduledDisk {
+    inner: Arc<dyn Disk>,
+    pub(super) scheduler: Arc<IoScheduler>,
+    /// The directory of the WAL, if the data directory is on another disk, where no WAL write waits.
+    only_within: Option<PathBuf>,
+}
+
+impl ScheduledDisk {
+    pub(crate) fn new(
+        inner: Arc<dyn Disk>,
+        scheduler: Arc<IoScheduler>,
+        wal_root: &Path,
+        data_dir: &Path,
+    ) -> Self {
+        let [wal_device, data_device] =
+            [wal_root, data_dir].map(|path| path.metadata().map(|metadata| metadata.dev()).ok());
+        Self { inner, scheduler, only_within: (wal_device != data_device).then(|| wal_root.join("wal")) }
+    }
+
+    fn covers(&self, path: &Path) -> bool {
+        self.only_within.as_ref().is_none_or(|directory| path.starts_with(directory))
+    }
+
+    fn is_freed_in_steps(&self, path: &Path) -> bool {
+        self.covers(path)
+            && self.inner.file_len(path).is_ok_and(|len| len > FREED_AT_ONCE_BYTES)
+            && self.scheduler.is_limited()
+    }
+
+    /// Frees the blocks of an unlinked file, unless a hard link or a reader still needs them.
+    fn free_in_steps(&self, file: &dyn DiskFile) -> io::Result<()> {
+        let mut len = if file.is_unreachable()? { file.len()? } else { 0 };
+        while len > 0 {
+            let permit = self.scheduler.permit();
+            len = permit.bytes.map_or(0, |bytes| len.saturating_sub(bytes * FREED_PER_BYTE));
+            file.set_len(len)?;
+        }
+        Ok(())
+    }
+
+    fn scheduled<T>(&self, path: &Path, operation: impl FnOnce(&dyn Disk, &Path) -> T) -> T {
+        let _permit = self.covers(path).then(|| self.scheduler.permit());
+        operation(&*self.inner, path)
+    }
+}
+
+impl Disk for ScheduledDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let inner = self.inner.open(path, mode)?;
+        Ok(match self.covers(path) {
+            true => {
+                Arc::new(ScheduledFile { inner, scheduler: self.scheduler.clone(), dirty: Mutex::default() })
+            }
+            false => inner,
+        })
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.scheduled(path, |disk, path| disk.create_dir_all(path))
+    }
+
+    fn list_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        self.inner.list_dir(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.inner.rename(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        let file = self.is_freed_in_steps(path).then(|| self.inner.open(path, OpenMode::ReadWrite));
+        self.scheduled(path, |disk, path| disk.remove_file(path))?;
+        if let Some(Ok(file)) = file {
+            // After an error, closing the file frees the rest.
+            let _ = self.free_in_steps(&*file);
+        }
+        Ok(())
+    }
+
+    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        // Only a symbolic link itself is removed, not what it points to.
+        let entries =
+            if path.is_symlink() { Vec::new() } else { self.inner.list_dir(path).unwrap_or_default() };
+        let files = entries.iter().filter(|entry| !entry.is_dir).map(|entry| path.join(&entry.name));
+        // The last call reports any error.
+        files.filter(|file| self.is_freed_in_steps(file)).for_each(|file| drop(self.remove_file(&file)));
+        self.scheduled(path, |disk, path| disk.remove_dir_all(path))
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.scheduled(path, |disk, path| disk.sync_dir(path))
+    }
+
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        self.inner.exists(path)
+    }
+
+    fn file_len(&self, path: &Path) -> io::Result<u64> {
+        self.inner.file_len(path)
+    }
+
+    fn free_space(&self, path: &Path) -> io::Result<u64> {
+        self.inner.free_space(path)
+    }
+}
+
+struct ScheduledFile {
+    inner: Arc<dyn DiskFile>,
+    scheduler: Arc<IoScheduler>,
+    dirty: Mutex<Dirty>,
+}
+
+/// The writes that went into the page cache since the last sync.
+#[derive(Default)]
+struct Dirty {
+    extent: Range<u64>,
+    bytes: u64,
+}
+
+impl ScheduledFile {
+    /// Handles a write into the page cache. The kernel would later write the pages of all files in one burst, so
+    /// they go to the disk now, unless the disk is busy enough to profit from merging them.
+    fn buffered(&self, position: u64, len: usize) -> io::Result<()> {
+        if self.scheduler.has_spare_operations() {
+            return self.write_back(position, len as u64);
+        }
+        let mut dirty = self.dirty.lock().unwrap_or_else(PoisonError::into_inner);
+        let start = if dirty.bytes == 0 { position } else { dirty.extent.start.min(position) };
+        dirty.extent = start..dirty.extent.end.max(position + len as u64);
+        dirty.bytes += len as u64;
+        Ok(())
+    }
+
+    fn read(
+        &self,
+        buf: &mut [u8],
+        position: u64,
+        read: impl Fn(&mut [u8], u64) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        if buf.len() < READ_BYTES_MIN {
+            return read(buf, position);
+        }
+        in_pieces(&self.scheduler, position, buf.len(), |at, piece| read(&mut buf[piece], at))
+    }
+}
+
+/// Runs `operation` on the pieces of `len` bytes at `position`, until one is short. It gets a piece's position
+/// in the file and its range within `len`. Returns the number of bytes done.
+fn in_pieces(
+    scheduler: &IoScheduler,
+    position: u64,
+    len: usize,
+    mut operation: impl FnMut(u64, Range<usize>) -> io::Result<usize>,
+) -> io::Result<usize> {
+    let mut done = 0;
+    while done < len {
+        let (permit, at) = (scheduler.permit(), position + done as u64);
+        let end = done + permit.len_at(at, len - done);
+        done += operation(at, done..end)?;
+        if done < end {
+            break;
+        }
+    }
+    Ok(done)
+}
+
+/// Returns the first `len` bytes of the slices.
+fn prefix<'a>(slices: &'a [IoSlice<'_>], mut len: usize) -> Vec<&'a [u8]> {
+    let take = |slice: &'a IoSlice<'_>| {
+        let taken = (len > 0).then(|| &slice[..len.min(slice.len())])?;
+        len -= taken.len();
+        Some(taken)
+    };
+    slices.iter().map_while(take).collect()
+}
+
+fn total_len(slices: &[&[u8]]) -> usize {
+    slices.iter().map(|slice| slice.len()).sum()
+}
+
+impl DiskFile for ScheduledFile {
+    fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+        self.read(buf, position, |buf, at| self.inner.read_at(buf, at))
+    }
+
+    fn read_past_cache_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+        self.read(buf, position, |buf, at| self.inner.read_past_cache_at(buf, at))
+    }
+
+    fn write_all_at(&self, buf: &[u8], position: u64) -> io::Result<()> {
+        self.inner.write_all_at(buf, position)?;
+        self.buffered(position, buf.len())
+    }
+
+    fn write_vectored_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
+        self.inner.write_vectored_at(slices, position)?;
+        self.buffered(position, total_len(slices))
+    }
+
+    fn write_past_cache_at(&self, slices: &[&[u8]], position: u64) -> io::Result<()> {
+        let mut all: Vec<IoSlice<'_>> = slices.iter().map(|slice| IoSlice::new(slice)).collect();
+        let mut rest = &mut all[..];
+        let write = |at, piece: Range<usize>| {
+            self.inner.write_past_cache_at(&prefix(rest, piece.len()), at)?;
+            IoSlice::advance_slices(&mut rest, piece.len());
+            Ok(piece.len())
+        };
+        in_pieces(&self.scheduler, position, total_len(slices), write).map(drop)
+    }
+
+    fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
+        self.inner.allocate(position, len)
+    }
+
+    fn allocate_behind_end(&self, position: u64, len: u64) -> io::Result<()> {
+        self.inner.allocate_behind_end(position, len)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.inner.set_len(len)
+    }
+
+    fn punch_hole(&self, position: u64, len: u64) -> io::Result<()> {
+        let _permit = self.scheduler.permit();
+        self.inner.punch_hole(position, len)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.inner.len()
+    }
+
+    fn write_back(&self, position: u64, len: u64) -> io::Result<()> {
+        let write =
+            |at, piece: Range<usize>| self.inner.write_back(at, piece.len() as u64).map(|()| piece.len());
+        // ORDER: Linux reports a lost page only once, so this error must not look like a full disk, which is retried.
+        in_pieces(&self.scheduler, position, len as usize, write).map(drop).map_err(io::Error::other)
+    }
+
+    fn fdatasync(&self) -> io::Result<()> {
+        let Dirty { extent, bytes } =
+            std::mem::take(&mut *self.dirty.lock().unwrap_or_else(PoisonError::into_inner));
+        if bytes > SYNCED_AT_ONCE_BYTES && self.scheduler.is_limited() {
+            self.write_back(extent.start, extent.end - extent.start)?;
+        }
+        let _permit = self.scheduler.permit();
+        self.inner.fdatasync()
+    }
+
+    fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
+        Ok(Arc::new(ScheduledMapping { inner: self.inner.map(len)?, scheduler: self.scheduler.clone() }))
+    }
+
+    fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {
+        self.inner.map_writable(len)
+    }
+
+    fn is_unused(&self) -> io::Result<bool> {
+        self.inner.is_unused()
+    }
+}
+
+struct ScheduledMapping {
+    inner: Arc<dyn Mapping>,
+    scheduler: Arc<IoScheduler>,
+}
+
+impl Mapping for ScheduledMapping {
+    fn len(&self) -> usize {
+        self.inner.len()
+    }
+
+    fn bytes(&self, range: Range<usize>) -> &[u8] {
+        self.inner.bytes(range)
+    }
+
+    fn populate(&self, range: Range<usize>) -> io::Result<()> {
+        if !self.scheduler.is_limited() || range.len() < self.resident_bytes(range.clone()) + READ_BYTES_MIN {
+            return self.inner.populate(range);
+        }
+        let populate = |_, piece: Range<usize>| {
+            self.inner.populate(range.start + piece.start..range.start + piece.end).map(|()| piece.len())
+        };
+        in_pieces(&self.scheduler, range.start as u64, range.len(), populate).map(drop)
+    }
+
+    fn resident_bytes(&self, range: Range<usize>) -> usize {
+        self.inner.resident_bytes(range)
+    }
+
+    fn release(&self, range: Range<usize>) {
+        self.inner.release(range);
+    }
+}

@@ -1,0 +1,93 @@
+//! Tests of the scheduler and its disk, with the smallest window.
+
+use std::sync::atomic::AtomicUsize;
+
+use chronik_wal::disk::{AlignedBuffer, Disk, OpenMode, OsDisk};
+
+use super::*;
+
+/// Returns a scheduler whose window stays at its smallest size.
+fn limited() -> Arc<IoScheduler> {
+    let scheduler = IoScheduler::new(1);
+    let mut state = scheduler.lock().0;
+    state.window.adjust(INTERVAL_US, WalActivity { writes: 1, ..WalActivity::default() });
+    state.adjusted_at += Duration::from_secs(3_600);
+    drop(state);
+    Arc::new(scheduler)
+}
+
+#[test]
+fn data_is_the_same_however_it_is_split() {
+    // The test binary's directory is on a real disk, as O_DIRECT requires.
+    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited(), root.path(), root.path());
+    let file = disk.open(&root.path().join("file"), OpenMode::CreateNew).unwrap();
+    let data: Vec<u8> = (0..3_000_001).map(|at| (at % 251) as u8).collect();
+    let ends = [0, 1, 65_535, 262_144, 700_000, 1_048_577, 2_000_000, data.len()];
+    for (number, part) in ends.windows(2).enumerate() {
+        let slices: Vec<&[u8]> =
+            data[part[0]..part[1]].chunks(7_001 << number).flat_map(|slice| [slice, &[]]).collect();
+        match number {
+            5 => file.write_vectored_at(&slices, part[0] as u64).unwrap(),
+            _ => file.write_past_cache_at(&slices, part[0] as u64).unwrap(),
+        }
+    }
+    file.fdatasync().unwrap();
+    let mut buffer = AlignedBuffer::new(4 << 20).unwrap();
+    let count = file.read_past_cache_at(buffer.as_mut_bytes(), 4_096).unwrap();
+    assert!(buffer.as_bytes()[..count] == data[4_096..]);
+    let mapping = file.map(4 << 20).unwrap();
+    mapping.populate(5..data.len()).unwrap();
+    assert!(mapping.bytes(0..data.len()) == data);
+    assert!(mapping.populate(0..4 << 20).is_err(), "the error of a later piece is returned");
+    assert_eq!(disk.scheduler.lock().0.in_flight_bytes, 0);
+}
+
+#[test]
+fn pieces_are_aligned_and_never_tiny() {
+    let scheduler = limited();
+    let permit = scheduler.permit();
+    let lens = [(0, 1_000), (1, 1_000), (127, 1_000), (0, 130), (0, 3)]
+        .map(|(at, left)| permit.len_at(at << 10, left << 10) >> 10);
+    assert_eq!(lens, [128, 127, 129, 130, 3]);
+}
+
+#[test]
+fn an_operation_that_never_ends_starves_nobody() {
+    let (scheduler, granted) = (limited(), AtomicUsize::new(0));
+    let begun = Instant::now();
+    let _stuck = scheduler.permit();
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let _permit = scheduler.permit();
+                assert!(begun.elapsed() >= WAIT_MAX, "the window was exceeded at once");
+                granted.fetch_add(1, Ordering::Relaxed);
+            });
+        }
+    });
+    assert_eq!(granted.into_inner(), 4);
+}
+
+#[test]
+fn deleting_in_steps_leaves_links_readers_and_mappings_intact() {
+    let root = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let disk = ScheduledDisk::new(Arc::new(OsDisk), limited(), root.path(), root.path());
+    let (path, data) = (|name: &str| root.path().join(name), vec![7; 5 << 20]);
+    ["old", "kept"].iter().for_each(|name| std::fs::create_dir(path(name)).unwrap());
+    for name in ["old/plain", "old/linked", "old/open", "old/mapped", "kept/target"] {
+        std::fs::write(path(name), &data).unwrap();
+    }
+    std::fs::hard_link(path("old/linked"), path("kept/backup")).unwrap();
+    std::os::unix::fs::symlink(path("kept/target"), path("old/symbolic")).unwrap();
+    std::os::unix::fs::symlink(path("kept"), path("moved")).unwrap();
+    let open = disk.open(&path("old/open"), OpenMode::Read).unwrap();
+    let mapping = disk.open(&path("old/mapped"), OpenMode::Read).unwrap().map(data.len()).unwrap();
+    for name in ["old", "moved"] {
+        disk.remove_dir_all(&path(name)).unwrap();
+        assert!(!path(name).exists());
+    }
+    assert!(["kept/backup", "kept/target"].iter().all(|name| std::fs::read(path(name)).unwrap() == data));
+    assert_eq!(open.len().unwrap(), data.len() as u64);
+    mapping.populate(0..data.len()).unwrap();
+}

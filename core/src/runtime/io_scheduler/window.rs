@@ -1,0 +1,194 @@
+//! Decides how much background I/O a disk gets beside its WAL writes. Pure.
+//!
+//! The *window* is the number of background bytes that may be in flight. It shrinks while WAL writes are slower
+//! than without background work, and grows otherwise. A small window also leaves a pause after each piece.
+//!
+//! Invariant: the window keeps up with the WAL's own traffic and with the shards' backlog, whatever the latency.
+
+use std::ops::RangeInclusive;
+
+/// Time between two adjustments.
+pub(super) const INTERVAL_US: u64 = 10_000;
+
+/// Time without a WAL write after which background work gets the whole disk.
+const IDLE_US: u64 = 50_000;
+
+const BYTES_MIN: u64 = 64 << 10;
+/// A window of this size is no limit.
+const BYTES_MAX: u64 = 8 << 20;
+/// The smallest window without pauses. With the smallest window, the disk is therefore in use a quarter of the time.
+const CONTINUOUS_BYTES: u64 = 256 << 10;
+
+/// Smaller pieces would cost more CPU time and disk operations without lowering the latency.
+const PIECE_BYTES: RangeInclusive<u64> = 128 << 10..=2 << 20;
+
+/// Background work may raise the WAL latency by half, and by this much.
+const TOLERANCE_US: u64 = 300;
+
+/// The window holds at least this many average WAL writes, and what the WAL writes in this time.
+const WAL_WRITES_MIN: u64 = 2;
+const WAL_TRAFFIC_US: u64 = 4_000;
+
+/// The WAL writes of all shards since the last adjustment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WalActivity {
+    pub(super) writes: u64,
+    pub(super) bytes: u64,
+    pub(super) busy_us: u64,
+    /// The sum of the squared latencies.
+    pub(super) squared_us: u64,
+    /// The highest `Shard::backlog_percent`.
+    pub(super) backlog_percent: u64,
+}
+
+/// The limit on one disk's background I/O.
+#[derive(Debug)]
+pub(super) struct Window {
+    bytes: u64,
+    /// The size that the WAL latency alone would allow.
+    by_latency: u64,
+    /// The size that is granted whatever the latency.
+    needed: u64,
+    /// The WAL latency with little or no background work.
+    baseline_us: Option<u64>,
+    idle_us: u64,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            bytes: BYTES_MAX,
+            by_latency: BYTES_MIN,
+            needed: BYTES_MAX,
+            baseline_us: None,
+            idle_us: IDLE_US,
+        }
+    }
+}
+
+impl Window {
+    /// Adjusts the window. Only background work calls this, so a long `elapsed_us` means that there was none.
+    pub(super) fn adjust(&mut self, elapsed_us: u64, wal: WalActivity) {
+        self.idle_us = if wal.writes == 0 { self.idle_us + elapsed_us } else { 0 };
+        // Requests arrive during a slow write more often than during a fast one, so each counts by its duration.
+        if let Some(latency_us) = wal.squared_us.checked_div(wal.busy_us) {
+            self.observe(latency_us, elapsed_us >= IDLE_US);
+        }
+        let by_traffic = (wal.bytes * WAL_WRITES_MIN / wal.writes.max(1))
+            .max(wal.bytes * WAL_TRAFFIC_US / elapsed_us.max(1));
+        let by_backlog =
+            BYTES_MIN << (u64::from((BYTES_MAX / BYTES_MIN).ilog2()) * wal.backlog_percent.min(100) / 100);
+        self.needed = if self.idle_us >= IDLE_US { BYTES_MAX } else { by_traffic.max(by_backlog) };
+        self.bytes = self.by_latency.max(self.needed);
+    }
+
+    fn observe(&mut self, latency_us: u64, was_undisturbed: bool) {
+        let baseline_us = self.baseline_us.get_or_insert(latency_us);
+        let is_slow = latency_us > *baseline_us * 3 / 2 + TOLERANCE_US;
+        if latency_us < *baseline_us {
+            *baseline_us -= (*baseline_us - latency_us) / 4;
+        } else if was_undisturbed || self.by_latency == BYTES_MIN {
+            // A latency that the smallest window does not cure has another cause.
+            *baseline_us +=
+                (latency_us - *baseline_us).min(*baseline_us).div_ceil(if was_undisturbed { 4 } else { 64 });
+        }
+        // Other work may follow a break, so what the disk has tolerated before says little.
+        let bytes = if latency_us > 4 * (*baseline_us + TOLERANCE_US) {
+            BYTES_MIN
+        } else if is_slow || was_undisturbed {
+            self.by_latency / 2
+        } else {
+            self.by_latency + self.by_latency / 64
+        };
+        self.by_latency = bytes.clamp(BYTES_MIN, BYTES_MAX);
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.bytes < BYTES_MAX
+    }
+
+    /// Returns whether the WAL is in use, but neither its traffic nor a backlog needs much of the disk.
+    pub(super) fn has_spare_operations(&self) -> bool {
+        self.needed < 2 * CONTINUOUS_BYTES
+    }
+
+    /// Returns the size of the next piece, a power of two.
+    pub(super) fn piece_bytes(&self) -> u64 {
+        1 << self.bytes.clamp(*PIECE_BYTES.start(), *PIECE_BYTES.end()).ilog2()
+    }
+
+    /// Returns whether another piece may start.
+    pub(super) fn admits(&self, in_flight_bytes: u64) -> bool {
+        in_flight_bytes == 0 || in_flight_bytes + self.piece_bytes() <= self.bytes
+    }
+
+    /// Returns the pause after a piece that took `took_us`.
+    pub(super) fn pause_us(&self, took_us: u64) -> u64 {
+        (took_us * CONTINUOUS_BYTES.saturating_sub(self.bytes) / self.bytes).min(INTERVAL_US)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn writes(latency_us: u64) -> WalActivity {
+        let busy_us = 10 * latency_us;
+        WalActivity {
+            writes: 10,
+            bytes: 40 << 10,
+            busy_us,
+            squared_us: busy_us * latency_us,
+            backlog_percent: 0,
+        }
+    }
+
+    /// Runs for ten seconds on a disk whose WAL latency depends on the window. Returns the highest latency.
+    fn run(window: &mut Window, latency_us: impl Fn(u64) -> u64) -> u64 {
+        let step = |_| {
+            let latency_us = latency_us(window.bytes);
+            window.adjust(INTERVAL_US, writes(latency_us));
+            latency_us
+        };
+        (0..1_000).map(step).max().unwrap()
+    }
+
+    fn after_quiet_second(latency_us: u64) -> Window {
+        let mut window = Window::default();
+        window.adjust(1_000_000, writes(latency_us));
+        window
+    }
+
+    #[test]
+    fn the_window_fits_the_disk_and_bounds_the_wal_latency() {
+        for (alone_us, bytes_per_us) in [(1_000, 125), (200, 300), (50, 3_000)] {
+            let mut window = after_quiet_second(alone_us);
+            let highest_us = run(&mut window, |bytes| alone_us + bytes / bytes_per_us);
+            assert!(highest_us <= 2 * alone_us + 1_000, "{highest_us} µs at {bytes_per_us} MB/s");
+            assert!(window.bytes >= bytes_per_us * TOLERANCE_US / 2, "{window:?}");
+        }
+    }
+
+    #[test]
+    fn a_latency_with_another_cause_does_not_keep_the_window_small() {
+        let mut window = after_quiet_second(200);
+        run(&mut window, |_| 20_000);
+        assert!(!window.is_limited(), "{window:?}");
+    }
+
+    #[test]
+    fn an_idle_wal_a_full_backlog_and_large_writes_each_lift_the_limit() {
+        let slow = writes(50_000);
+        for wal in [
+            WalActivity::default(),
+            WalActivity { backlog_percent: 100, ..slow },
+            WalActivity { bytes: 40 << 20, ..slow },
+        ] {
+            let mut window = after_quiet_second(200);
+            window.adjust(IDLE_US, wal);
+            assert!(!window.is_limited(), "{wal:?}");
+            window.adjust(INTERVAL_US, slow);
+            assert_eq!((window.admits(0), window.admits(1), window.pause_us(100)), (true, false, 300));
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The kinds of blocking work of a shard. Each kind has helper threads of its own, so jobs of different kinds
+//! run in any order.
+
+use super::jobs::{FileJob, Work};
+
+/// A kind of job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum JobClass {
+    /// Work that a request waits for and that hardly uses the disk, such as decompression.
+    Request,
+    /// Reads for consumers, followers, coordinators and uploads.
+    Read,
+    /// Changes of a partition's files.
+    Write,
+    /// The preparation of WAL segments.
+    Wal,
+    /// Compaction, and the removal of retired files.
+    Cleanup,
+}
+
+impl JobClass {
+    /// Returns the number of a shard's threads for this kind.
+    #[must_use]
+    pub fn thread_count(self) -> usize {
+        if matches!(self, Self::Wal | Self::Cleanup) { 1 } else { 2 }
+    }
+
+    /// Returns the start of those threads' names.
+    #[must_use]
+    pub fn thread_name(self) -> &'static str {
+        match self {
+            Self::Request => "helper",
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Wal => "prepare",
+            Self::Cleanup => "cleanup",
+        }
+    }
+}
+
+impl FileJob {
+    /// Returns the kind of this job.
+    #[must_use]
+    pub fn class(&self) -> JobClass {
+        match self.0 {
+            Work::Read { .. } | Work::Entries { .. } | Work::FindTime { .. } => JobClass::Read,
+            Work::Compact(_)
+            | Work::Discard(_)
+            | Work::Unlink(_)
+            | Work::RemoveDirectory(_)
+            | Work::Pool(_)
+            | Work::Release(_) => JobClass::Cleanup,
+            Work::Append(_)
+            | Work::Allocate(_)
+            | Work::Sync(_)
+            | Work::Snapshot(_)
+            | Work::Drop(_)
+            | Work::Replace(_)
+            | Work::Settle(_)
+            | Work::Delete { .. }
+            | Work::SetAside(_) => JobClass::Write,
+        }
+    }
+}
