@@ -145,7 +145,8 @@ impl Replication {
         let known = self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
         let known: Vec<PeerId> = known.map(|((_, peer), _)| *peer).collect();
         for peer in known.iter().filter(|peer| !throttled.contains(peer)) {
-            self.throttle.members.remove(&(group, *peer));
+            let member = self.throttle.members.remove(&(group, *peer));
+            self.refund_unsent(context, member.map_or(0, |member| member.paid_bytes));
             context.driver.set_paced(group, *peer, false);
         }
         for peer in throttled.iter().filter(|peer| !known.contains(peer)) {
@@ -182,8 +183,18 @@ impl Replication {
     }
 
     /// Stops throttling a Raft group's members, because this replica lost leadership or was removed.
-    pub(crate) fn throttle_ends(&mut self, _context: &mut ShardContext, group: RaftGroupId) {
+    pub(crate) fn throttle_ends(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let members = self.throttle.members.range((group, PeerId(0))..=(group, PeerId(u64::MAX)));
+        self.refund_unsent(context, members.map(|(_, member)| member.paid_bytes).sum());
         self.throttle.members.retain(|(other, _), _| *other != group);
+    }
+
+    /// Refunds the advance charge of appends that will not be sent, so that the queued members do not wait for it.
+    fn refund_unsent(&mut self, context: &mut ShardContext, paid_bytes: u64) {
+        if let Some(rate) = context.config.leader_replication_throttled_rate.filter(|_| paid_bytes > 0) {
+            self.throttle.budgets.sent.refund(paid_bytes, rate);
+            self.time_throttle(context, self.throttle.budgets.sent.free_at_ms());
+        }
     }
 
     /// Handles a response from a member of a Raft group that this shard leads.
@@ -235,7 +246,8 @@ impl Replication {
         else {
             return;
         };
-        if bytes > 0 {
+        // A snapshot may take the place of the append that was charged in advance.
+        if bytes > 0 || (message.has_snapshot() && feeding.paid_bytes > 0) {
             let budget = &self.throttle.budgets.sent;
             budget.refund(std::mem::take(&mut feeding.paid_bytes), rate);
             budget.charge(bytes, rate, context.now.mono_ms);

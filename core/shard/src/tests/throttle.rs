@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::BytesMut;
 use chronik_core_config::layers::ConfigMap;
 use chronik_net_codec::ErrorCode;
-use chronik_wal::types::{NodeId, RaftGroupId};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 
 use super::membership::{reassign, view};
 use super::*;
@@ -137,5 +137,30 @@ fn a_replica_in_sync_or_needed_is_never_held_back() {
             cluster.in_sync(leader, group).len() == 2 && cluster.high_watermark(late, group) >= all
         });
         assert!(is_acknowledged_soon(&mut cluster, leader, group), "{side}");
+    }
+}
+
+/// An append is charged at its maximum size before it is sent. That charge must be refunded when a snapshot
+/// is sent instead, or the next append would wait for minutes.
+#[test]
+fn a_catch_up_that_starts_with_a_snapshot_is_charged_only_for_the_bytes_sent() {
+    for side in ["leader", "follower"] {
+        let mut cluster = with_rate(&format!("{side}.replication.throttled.rate"), 10_000);
+        let replicas = format!("{side}.replication.throttled.replicas");
+        let group = cluster.topic(TOPIC, 1, &[(&replicas, "*"), ("segment.bytes", "1048576")]);
+        let leader = cluster.leader(group);
+        let late = cluster.others(leader)[0];
+        cluster.kill(late, true);
+        fill(&mut cluster, leader, group);
+        cluster.advance(40_000);
+        let items = vec![DeleteItem { group, before: KafkaOffset(BATCHES as i64) }];
+        cluster.answer(leader, Request::DeleteRecords { items, timeout_ms: 5_000 });
+        cluster.advance(2_000);
+        let start = cluster[leader].shard.context.driver.log_start(group).expect("the Raft group exists");
+        assert!(start.index.0 > 0, "{side}: the Raft log start has moved");
+        assert_eq!(cluster.produce(leader, group, value(10), Acks::All).error, ErrorCode::None);
+        cluster.restart(late);
+        cluster.advance(30_000);
+        assert_eq!(cluster.high_watermark(late, group), BATCHES as i64 + 1, "{side}");
     }
 }
