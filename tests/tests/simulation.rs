@@ -152,16 +152,30 @@ fn outages_lose_batches_that_were_acknowledged_early() {
 }
 
 /// Seeds known to have covered all feature-fault pairs. They are tried first to keep the suite fast.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[1158, 1266, 1153, 1017, 1003, 1031, 1004, 1271, 10, 58, 124, 305];
+const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2155, 3744, 3772, 260, 276, 58, 10, 1158, 1153, 4496, 14670];
 
 #[test]
 #[expect(clippy::print_stderr, reason = "prints the seeds for SEEDS_WITH_ALL_PAIRS")]
 #[ignore = "slow: run tests/run-ignored"]
 fn every_feature_meets_every_fault() {
     let (mut pairs, mut useful) = (Pairs::default(), Vec::new());
-    for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain(0..2_000) {
+    // If the known seeds no longer suffice, those that enable the rare features and faults are the most promising.
+    let is_promising = |seed: &u64| {
+        let plan = RunPlan::mixed(*seed, 3);
+        let features =
+            plan.places && plan.pools && plan.reads_ahead && plan.tiers && plan.groups && plan.dead_letters;
+        features && plan.power_cuts && plan.disk_faults && plan.wipes && plan.bit_rot
+    };
+    for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain((0..).filter(is_promising).take(2_000)) {
         let report = run(&RunPlan::mixed(seed, 3)).unwrap_or_else(|why| panic!("{why}"));
-        useful.extend((pairs.add(&report) > 0).then_some(seed));
+        if pairs.add(&report) > 0 {
+            useful.push(seed);
+            eprintln!(
+                "seed {seed} leaves {} pairs, such as {:?}",
+                pairs.missing().len(),
+                pairs.missing().first()
+            );
+        }
         if pairs.missing().is_empty() {
             return eprintln!("all pairs are covered by the seeds {useful:?}");
         }
@@ -340,7 +354,7 @@ fn planted_bugs_of_direct_writes_are_found() {
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
-        (Bug::PlacedUnchecked, 605),
+        (Bug::PlacedUnchecked, 737),
         (Bug::PlacedNotSynced, 1),
         (Bug::PlacedCutOff, 1),
         (Bug::PlacedLeftBehind, 215),
@@ -377,7 +391,7 @@ fn planted_bugs_of_clusters_are_found() {
         (Planted::Within(Bug::QuorumUnchecked), 371),
         (Planted::Within(Bug::WaiterByIndex), 9),
         (Planted::Within(Bug::TrimmedAlone), 7),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 611),
+        (Planted::Within(Bug::TombstoneRemovedEarly), 806),
     ];
     let find = |(planted, first): (Planted, u64)| {
         // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
