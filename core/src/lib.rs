@@ -25,7 +25,7 @@
 //! ```
 //! # Path of a fetch request
 //! ```text
-//! core/src/handlers/data/fetch.rs       splits the fetch session's partitions by owning shard; routed as above
+//! core/src/handlers/data/fetch/mod.rs   splits the fetch session's partitions by owning shard; routed as above
 //! core/shard/src/clients/fetch/mod.rs   reads each partition; replies when there is enough data
 //! core/shard/src/partition/read.rs      returns the batches in memory, or their position in a segment file
 //! core/shard/src/turn.rs                with too little data, reads again when a high watermark advances

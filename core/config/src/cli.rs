@@ -269,8 +269,8 @@ pub struct StartArgs {
     /// already has.
     #[arg(long, value_name = "N")]
     pub shards: Option<String>,
-    /// Cores to run on, by number, such as 0-3,8. Each shard is pinned to one of them. Default: all cores
-    /// that the process may use.
+    /// Cores to run on, by number, such as 0-3,8. The shards are pinned if there is a core for each. Default:
+    /// all cores that the process may use.
     #[arg(long, value_name = "LIST")]
     pub cores: Option<String>,
     /// Memory budget of the node, such as 4GiB. Default: the cgroup's memory limit, otherwise the machine's

@@ -18,7 +18,7 @@ pub(super) fn restrict_to(cores: &[usize]) -> Result<(), String> {
         });
         return Err(format!(
             "the setting cores names core {missing}, but this process may run only on {}: list core numbers \
-             from those, not a count",
+             from those",
             ranges.collect::<Vec<_>>().join(",")
         ));
     }
@@ -30,9 +30,31 @@ pub(super) fn restrict_to(cores: &[usize]) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns a warning if the setting looks like a count, or leaves fewer cores than the node has shards.
+pub(super) fn warning(cores: &[usize], shard_count: usize) -> Option<String> {
+    match cores {
+        [core] if *core > 1 => Some(format!(
+            "the setting cores restricts this node to the single core {core}; for {core} cores, set it to \"0-{}\"",
+            core - 1
+        )),
+        [_, ..] if cores.len() < shard_count => Some(format!(
+            "this node has {shard_count} shards, but the setting cores lists only {}; list one core for each shard",
+            cores.len()
+        )),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_count_and_too_few_cores_cause_a_warning() {
+        assert!(warning(&[4], 1).unwrap().ends_with("\"0-3\""));
+        assert!(warning(&[0, 1], 3).unwrap().contains("3 shards"));
+        assert_eq!([warning(&[], 8), warning(&[1], 1), warning(&[2, 3], 2)], [None, None, None]);
+    }
 
     #[test]
     fn later_threads_inherit_the_cores_and_a_missing_core_is_named() {

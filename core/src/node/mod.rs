@@ -163,6 +163,9 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
             ready: ready_sender.clone(),
         },
     );
+    if let Some(warning) = cores::warning(&config.cores, shard_count) {
+        tracing::warn!("{warning}");
+    }
     let threads = ShardsConfig { runtime, cpus: config.cores.clone(), ..ShardsConfig::new(shard_count) };
     let running = run_shards(&threads, tasks.collect(), |_, task| task.run())?;
     for _ in 0..shard_count {

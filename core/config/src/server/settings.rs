@@ -222,7 +222,7 @@ impl Settings {
 
     fn cores(&self) -> Result<Vec<usize>, ServerConfigError> {
         let Some(list) = self.text("cores") else { return Ok(Vec::new()) };
-        let problem = || format!("cores = {list}: must list core numbers and ranges, such as \"0-3,8\"");
+        let problem = || format!("cores = {list:?}: must list core numbers and ranges, such as \"0-3,8\"");
         super::cores::parse(list).ok_or_else(|| self.error("cores", problem()))
     }
 
