@@ -349,7 +349,7 @@ fn crash_runs_detect_planted_bugs() {
     for (bug, first) in [
         (Bug::PlacedUnchecked, 26),
         (Bug::PlacedNotSynced, 3),
-        (Bug::PlacedTwice, 875),
+        (Bug::PlacedTwice, 483),
         (Bug::PlacedCutOff, 1),
         (Bug::PlacedLeftBehind, 1),
     ] {
