@@ -123,6 +123,13 @@ fn on_demand_fresh_seeds_of_tiered_storage() {
     fresh(FRESH_CLUSTERS, RunPlan::with_tiering);
 }
 
+/// In this run, a delayed write puts an older generation back into the store's `owner` object.
+#[test]
+fn a_restore_includes_objects_uploaded_under_an_outdated_claim() {
+    let report = run(&RunPlan::mixed(440_051, 3)).unwrap_or_else(|why| panic!("{why}"));
+    assert!(report.counts.contains_key("restores checked"));
+}
+
 /// Also checks that these seeds exercise each part of tiered storage. Otherwise they would prove nothing.
 #[test]
 #[ignore = "slow: run tests/run-ignored"]

@@ -284,7 +284,7 @@ impl Shard {
             return false;
         }
         if let Some(controller) = &self.controller {
-            self.context.remote.ownership.recorded = controller.store_generation();
+            self.context.note_recorded_generation(controller.store_generation());
         }
         for group in self.tiering.run(&mut self.context) {
             self.storage.delete_closed_segments(&mut self.context, group);

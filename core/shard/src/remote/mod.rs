@@ -20,6 +20,7 @@ mod reading;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use chronik_core_config::broker::BrokerConfig;
 use chronik_core_metadata::store::PartitionStart;
@@ -242,7 +243,19 @@ impl ShardContext {
     /// Returns the generation of a partition's next object. It is never below that of an earlier object.
     pub(crate) fn generation_of(&self, group: RaftGroupId) -> u64 {
         let list = self.partitions.get(&group).and_then(Partition::objects);
-        list.map_or(0, |list| list.last().generation()).max(self.remote.ownership.generation)
+        // A delayed write can put an older claim back, although an earlier leader has stored a newer marker.
+        let current = match self.remote.ownership.generation {
+            0 => 0,
+            claimed => claimed.max(self.remote.budgets.recorded_generation.load(Ordering::Relaxed)),
+        };
+        list.map_or(0, |list| list.last().generation()).max(current)
+    }
+
+    /// Shares the newest generation in the metadata with all shards of the node.
+    pub(crate) fn note_recorded_generation(&mut self, generation: u64) {
+        if std::mem::replace(&mut self.remote.ownership.recorded, generation) != generation {
+            self.remote.budgets.recorded_generation.store(generation, Ordering::Relaxed);
+        }
     }
 
     /// Returns an id that is above all that this shard has used in `term`.

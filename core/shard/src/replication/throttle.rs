@@ -103,6 +103,8 @@ pub struct Budgets {
     pub(crate) loaded: Budget,
     /// The newest generation that any shard has found in the object store. It makes the others check at once.
     pub(crate) store_generation: AtomicU64,
+    /// The newest generation of the store that the node's metadata records. Written by shard 0.
+    pub(crate) recorded_generation: AtomicU64,
 }
 
 /// The leader's state for a throttled member.
