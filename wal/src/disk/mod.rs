@@ -153,7 +153,7 @@ pub trait DiskFile: Send + Sync {
         Ok(false)
     }
 
-    /// Returns whether the file has no name left, and nobody else can read it, as for [`DiskFile::is_unused`].
+    /// Returns whether the file has no name left and no other reader, as for [`DiskFile::is_unused`].
     fn is_unreachable(&self) -> io::Result<bool> {
         Ok(false)
     }

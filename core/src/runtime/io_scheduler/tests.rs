@@ -53,7 +53,7 @@ fn pieces_are_aligned_and_never_tiny() {
 }
 
 #[test]
-fn an_operation_that_never_ends_starves_nobody() {
+fn an_operation_that_never_ends_starves_no_other() {
     let (scheduler, granted) = (limited(), AtomicUsize::new(0));
     let begun = Instant::now();
     let _stuck = scheduler.permit();

@@ -82,7 +82,7 @@ pub(super) const PLAINTEXT: &[Scenario] = &[
 pub(super) const TLS: &[Scenario] =
     &[plain("fixed-tls", "100 partitions, 20,000 records/s, TLS", 100, 20_000)];
 
-/// Warms up both sides and the clients, then measures each selected scenario on the sides in turn.
+/// Warms up both sides and the clients, then measures each selected scenario on the sides alternately.
 pub(super) fn compare(
     security: Security,
     scenarios: &[Scenario],
