@@ -9,7 +9,9 @@ use chronik_core_metadata::names::SHARE_STATE;
 use chronik_net_codec::ErrorCode;
 use chronik_net_codec::messages::IncrementalAlterConfigsRequest;
 use chronik_net_codec::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use chronik_wal::tiered::{ObjectKey, Selector, StoreError, StoreRequest, StoreResponse};
+use chronik_wal::tiered::{
+    Backup, History, Listing, ObjectKey, Selector, StoreError, StoreRequest, StoreResponse, layout,
+};
 use chronik_wal::types::{LeaderEpoch, NodeId, RaftGroupId};
 
 use super::*;
@@ -29,6 +31,8 @@ pub(crate) struct MemoryStore {
     /// While set, requests stay in `waiting`.
     pub(super) is_stalled: bool,
     pub(super) waiting: VecDeque<(JobId, StoreRequest)>,
+    /// While set, the upload of records fails.
+    rejects_records: bool,
     request_count: usize,
     loaded_bytes: usize,
 }
@@ -43,7 +47,7 @@ impl MemoryStore {
 
     /// Returns the objects that hold records.
     fn records(&self) -> impl Iterator<Item = (&String, &Bytes)> {
-        self.objects.iter().filter(|(path, _)| path.rsplit('/').next().and_then(ObjectKey::parse).is_some())
+        self.objects.iter().filter(|(path, _)| ObjectKey::parse(name_of(path)).is_some())
     }
 
     fn execute(&mut self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
@@ -55,6 +59,11 @@ impl MemoryStore {
                 let data = object.slice(range.start as usize..object.len().min(range.end as usize));
                 self.loaded_bytes += data.len();
                 return Ok(StoreResponse::Data(data));
+            }
+            StoreRequest::Put(path, _)
+                if self.rejects_records && ObjectKey::parse(name_of(&path)).is_some() =>
+            {
+                return Err(StoreError::Failed("rejected".to_owned()));
             }
             StoreRequest::Put(path, body) => drop(self.objects.insert(path, body.concat().into())),
             StoreRequest::Delete(path) => drop(self.objects.remove(&path)),
@@ -68,6 +77,10 @@ impl MemoryStore {
         }
         Ok(StoreResponse::Done)
     }
+}
+
+fn name_of(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
 }
 
 /// Returns a node with a topic whose records are all in the store, and whose last segment is also on disk.
@@ -275,4 +288,51 @@ fn upload_lag_is_above_zero_from_the_acknowledgement_until_the_upload() {
         rig.advance(100);
     }
     assert_eq!(lag(&rig), 0);
+}
+
+/// A faulty proxy may report that every object exists.
+#[test]
+fn uploads_resume_soon_after_a_false_report_of_a_take_over() {
+    for (bytes, is_plausible) in [(0, true), (22, true), (5_000, false)] {
+        let (mut rig, group) = tiered();
+        let path = rig.shard.context.own_path(layout::TAKEN_OVER);
+        rig.store.objects.insert(path.clone(), vec![b' '; bytes].into());
+        rig.advance(6_000);
+        rig.fill(group, 1, 10);
+        rig.advance(10_000);
+        let problem = rig.shard.tiering.figures(&rig.shard.context).unwrap().problem.unwrap();
+        assert_eq!(problem.contains("stop this cluster"), is_plausible, "{problem}");
+        assert_eq!(offsets(&mut rig, group)[3], RECORDS, "nothing is uploaded while in doubt");
+        rig.store.objects.remove(&path);
+        rig.advance(7_000);
+        assert_eq!(offsets(&mut rig, group)[3], RECORDS + 1, "{bytes} bytes");
+    }
+}
+
+#[test]
+fn a_restore_includes_an_object_that_was_in_flight_when_a_generation_began() {
+    let (mut rig, group) = tiered();
+    let generation = rig.shard.context.generation_of(group);
+    rig.store.rejects_records = true;
+    rig.fill(group, 1, 10);
+    rig.advance(8_000);
+    // A copy of the cluster claims the store, and is evicted.
+    let owner = rig.store.objects.get_mut(&rig.shard.context.own_path(layout::OWNER)).unwrap();
+    let mut claim = Backup::decode(owner).unwrap();
+    claim.parts[1] = vec![9; 16].into();
+    *owner = claim.encode();
+    rig.advance(12_000);
+    assert!(rig.shard.context.generation_of(group) > generation);
+    rig.store.rejects_records = false;
+    rig.fill(group, 1, 10);
+    rig.advance(8_000);
+    assert_eq!(offsets(&mut rig, group)[3], RECORDS + 2);
+
+    let (mut listing, mut history) = (Listing::default(), History::default());
+    for (path, object) in &rig.store.objects {
+        listing.add(name_of(path), object.len() as u64);
+        history.add(name_of(path));
+    }
+    history.select(&mut listing);
+    assert_eq!(listing.objects.len(), rig.store.records().count());
 }

@@ -36,6 +36,8 @@ const FORMER_MAX: usize = 1_024;
 const REFRESH_MS: u64 = 2_000;
 /// Maximum size of the objects that a check reads.
 const OBJECT_BYTES_MAX: u64 = 64 << 10;
+/// Maximum size of the object that records a take-over.
+const TAKE_OVER_BYTES_MAX: u64 = 64;
 
 const TAKEN_OVER: &str = "a restored cluster has taken over this cluster's objects, so this cluster may not change the \
                           store; stop this cluster";
@@ -203,7 +205,16 @@ impl Identity {
         match (step, result) {
             (Step::Write, Ok(_)) => (self.is_written, self.next_at_ms) = (true, 0),
             (Step::FindTakeOver, Err(StoreError::NotFound)) => self.send(context, Step::FindIdentity),
-            (Step::FindTakeOver, Ok(_)) => self.refuse(context, TAKEN_OVER, CHECK_EVERY_MS),
+            // A faulty proxy may report that every object exists, so neither result is final.
+            (Step::FindTakeOver, Ok(StoreResponse::Size(bytes))) if bytes > TAKE_OVER_BYTES_MAX => {
+                self.is_owner = false;
+                let path = context.own_path(layout::TAKEN_OVER);
+                let why = format!(
+                    "{path} has {bytes} bytes, too many for a cluster id; check the store's endpoint"
+                );
+                self.fail(context, step, &StoreError::Failed(why));
+            }
+            (Step::FindTakeOver, Ok(_)) => self.refuse(context, TAKEN_OVER, CLAIM_EVERY_MS),
             (Step::FindIdentity, Err(StoreError::NotFound)) => self.refuse(context, NO_IDENTITY, RETRY_MS),
             (Step::FindIdentity, Ok(_)) => self.send(context, Step::ReadClaim),
             (Step::ReadClaim, Err(StoreError::NotFound)) => self.claim_read(context, None),

@@ -192,6 +192,11 @@ impl Uploads {
         ))
     }
 
+    /// Returns whether an object of an earlier generation is still to be listed.
+    pub(super) fn has_any_before(&self, generation: u64) -> bool {
+        self.queue.iter().any(|upload| (1..generation).contains(&upload.row.key.id.generation()))
+    }
+
     /// Returns the bytes of the objects that wait for their PUT to be repeated.
     fn waiting_bytes(&self) -> u64 {
         let waiting = self.queue.iter().filter(|upload| matches!(upload.stage, Stage::Waiting(_)));
