@@ -1,9 +1,68 @@
-//! Restricts the node to the cores of its `cores` setting. Runs on the main thread.
+//! Restricts the node to the cores of its `cores` setting, and chooses the cores of its shards. Runs on the main
+//! thread.
 //!
-//! ORDER: this precedes the start of all other threads, which inherit the restriction.
+//! ORDER: the restriction precedes the start of all other threads, which inherit it.
 
-use chronik_net::rt::executor::available_cpus;
+use std::io::ErrorKind;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+use chronik_net::rt::executor::{available_cpus, usable_cpu_count};
+use chronik_wal::types::NodeId;
 use rustix::thread::{CpuSet, sched_setaffinity};
+
+/// The cores to which a node pins its shards. Other nodes on the machine avoid them until this is dropped.
+#[derive(Default)]
+pub(super) struct ShardCores {
+    /// Empty if the choice is left to the executor.
+    pub(super) cores: Vec<usize>,
+    /// One abstract socket name for each core. Unlike a lock file, it needs no shared directory.
+    reservations: Vec<UnixDatagram>,
+}
+
+impl ShardCores {
+    /// Returns the listed cores, or else free ones. Linux tends to run an unpinned shard on the core of a local
+    /// client, which costs up to a fifth of the throughput.
+    pub(super) fn choose(listed: &[usize], shard_count: usize, node: NodeId) -> Self {
+        const PREFIX: &str = "chronik-core";
+        let available = available_cpus();
+        if !listed.is_empty() {
+            let reservations = listed.iter().filter_map(|core| reserve(PREFIX, *core).ok()).collect();
+            return Self { cores: listed.to_vec(), reservations };
+        }
+        // Under a CPU quota, the cores are shared with unknown containers.
+        if usable_cpu_count() < available.len() {
+            return Self::default();
+        }
+        Self::free_among(PREFIX, available, shard_count, node)
+    }
+
+    fn free_among(prefix: &str, mut cores: Vec<usize>, count: usize, node: NodeId) -> Self {
+        // Core 0 comes last, because the system's own work favours it. Nodes in containers do not see each other's
+        // reservations, so each node id starts elsewhere.
+        cores.reverse();
+        let start = ((i64::from(node.0) - 1) * count as i64).checked_rem_euclid(cores.len() as i64);
+        cores.rotate_left(start.unwrap_or(0) as usize);
+        let mut chosen = Self::default();
+        for core in cores {
+            match reserve(prefix, core) {
+                Err(error) if error.kind() == ErrorKind::AddrInUse => continue,
+                reserved => chosen.reservations.extend(reserved),
+            }
+            chosen.cores.push(core);
+            if chosen.cores.len() == count {
+                return chosen;
+            }
+        }
+        Self::default()
+    }
+}
+
+fn reserve(prefix: &str, core: usize) -> std::io::Result<UnixDatagram> {
+    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("{prefix}-{core}"))?)?;
+    socket.shutdown(std::net::Shutdown::Both)?;
+    Ok(socket)
+}
 
 /// Applies the setting. An empty list leaves all cores.
 pub(super) fn restrict_to(cores: &[usize]) -> Result<(), String> {
@@ -48,6 +107,22 @@ pub(super) fn warning(cores: &[usize], shard_count: usize) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_get_different_cores_until_too_few_are_free() {
+        let prefix = format!("chronik-test-{}", std::process::id());
+        let choose = |node| ShardCores::free_among(&prefix, (0..5).collect(), 2, NodeId(node));
+        assert_eq!([1, 1, 1].map(choose).map(|chosen| chosen.cores), [vec![4, 3], vec![2, 1], vec![]]);
+    }
+
+    #[test]
+    fn nodes_that_cannot_see_each_other_get_different_cores_by_their_ids() {
+        let choose = |node| {
+            let prefix = format!("chronik-test-{}-node{node}", std::process::id());
+            ShardCores::free_among(&prefix, (0..6).collect(), 2, NodeId(node)).cores
+        };
+        assert_eq!([0, 1, 2].map(choose), [[1, 0], [5, 4], [3, 2]]);
+    }
 
     #[test]
     fn a_count_and_too_few_cores_cause_a_warning() {

@@ -166,7 +166,8 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     if let Some(warning) = cores::warning(&config.cores, shard_count) {
         tracing::warn!("{warning}");
     }
-    let threads = ShardsConfig { runtime, cpus: config.cores.clone(), ..ShardsConfig::new(shard_count) };
+    let pinning = cores::ShardCores::choose(&config.cores, shard_count, config.node_id);
+    let threads = ShardsConfig { runtime, cpus: pinning.cores.clone(), ..ShardsConfig::new(shard_count) };
     let running = run_shards(&threads, tasks.collect(), |_, task| task.run())?;
     for _ in 0..shard_count {
         match ready.recv() {
