@@ -18,6 +18,9 @@ const CATCH_UP_WRITES: u64 = 4;
 /// A WAL write that takes this long has stalled.
 const STALL_MS: u64 = 5;
 
+/// Two stalls within this time indicate throttling. A period's stall goes unnoticed if no write is in flight.
+const REPEATED_WITHIN_MS: u64 = 500;
+
 /// The interval is this fraction of the stalls that it is meant to prevent, within these bounds.
 const STALL_PART: u64 = 8;
 const INTERVAL_MS: RangeInclusive<u64> = 2..=16;
@@ -77,6 +80,8 @@ pub(crate) struct CommitPacing {
     /// Number of WAL writes since the last stall.
     calm_writes: u64,
     previous: Sample,
+    /// The end and the longest write of the last two samples with a stall, the older one first.
+    stalls: [(u64, u64); 2],
     spacing: Option<Spacing>,
     backoff_ms: u64,
     retry_at_ms: u64,
@@ -105,6 +110,9 @@ impl CommitPacing {
         if is_complete || self.has_collapsed() {
             let sample = std::mem::take(&mut self.sample);
             self.sample_from_ms = now_ms;
+            if sample.longest_ms >= STALL_MS {
+                self.stalls = [self.stalls[1], (now_ms, sample.longest_ms)];
+            }
             match self.spacing.take() {
                 Some(spacing) => self.review(spacing, sample, now_ms),
                 None => self.consider(sample, now_ms),
@@ -122,14 +130,16 @@ impl CommitPacing {
 
     fn consider(&mut self, sample: Sample, now_ms: u64) {
         let previous = std::mem::replace(&mut self.previous, sample);
-        let (before, stall_ms) = (previous.plus(sample), previous.longest_ms.min(sample.longest_ms));
+        let [(older_at_ms, older_ms), (_, newer_ms)] = self.stalls;
+        let (before, stall_ms) = (previous.plus(sample), older_ms.min(newer_ms));
+        let is_throttled = stall_ms >= STALL_MS && now_ms - older_at_ms <= REPEATED_WITHIN_MS;
         if self.calm_writes >= FORGIVEN_AFTER_WRITES {
             (self.backoff_ms, self.retry_at_ms) = (0, 0);
         }
         let interval_ms = (stall_ms / STALL_PART).clamp(*INTERVAL_MS.start(), *INTERVAL_MS.end());
         let saves_writes = before.writes * interval_ms > before.elapsed_ms;
         let is_steady = (85..=115).contains(&sample.percent_of(previous));
-        if stall_ms >= STALL_MS && saves_writes && is_steady && now_ms >= self.retry_at_ms {
+        if is_throttled && saves_writes && is_steady && now_ms >= self.retry_at_ms {
             self.spacing = Some(Spacing { interval_ms, before, since: Sample::default() });
             self.previous = Sample::default();
         }
@@ -194,6 +204,21 @@ mod tests {
             }
             let (records, _) = run.minute(85, |_| 100);
             assert!(records >= 600 * 85 * 99, "{records}");
+        }
+    }
+
+    #[test]
+    fn only_stalls_that_are_close_together_start_the_spacing() {
+        for (apart_ms, is_spaced) in [(100, true), (300, true), (2_000, false)] {
+            let (mut pacing, mut now_ms) = (CommitPacing::default(), 0);
+            while now_ms < 10_000 && pacing.interval_ms() == 0 {
+                let took_ms = if now_ms % apart_ms == 50 { 8 } else { 1 };
+                pacing.written_at_ms = now_ms;
+                now_ms += took_ms;
+                pacing.write_done(now_ms);
+                pacing.committed(20 * took_ms);
+            }
+            assert_eq!(pacing.interval_ms() > 0, is_spaced, "{apart_ms} ms apart");
         }
     }
 
