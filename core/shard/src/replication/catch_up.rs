@@ -1,5 +1,7 @@
-//! Reads entries from the partition files for lagging followers. Helper threads do the reads, a few at a time
-//! and at a limited rate.
+//! Reads entries from the partition files for lagging followers. Helper threads do the reads, a few at a time.
+//!
+//! The I/O scheduler paces their use of the disk. A fixed rate, which producers could outrun, applies only while
+//! the network does not keep up.
 
 use std::collections::VecDeque;
 
@@ -18,9 +20,11 @@ const CATCH_UP_READS_MAX: usize = 2;
 /// Maximum number of queued reads. There is about one per lagging follower of each Raft group.
 const CATCH_UPS_WAITING_MAX: usize = 4_096;
 
-/// Maximum bytes per second that a shard reads from files for followers, so that catching up leaves disk and
-/// network bandwidth for clients.
-const CATCH_UP_BYTES_PER_S: u64 = 64 << 20;
+/// A peer connection with more queued bytes is congested. Heartbeats and new records wait behind these bytes.
+const CONGESTED_BYTES: usize = 4 << 20;
+
+/// Maximum bytes per second that a shard reads for followers while one of its peer connections is congested.
+const CONGESTED_BYTES_PER_S: u64 = 64 << 20;
 
 /// The state of file reads for followers.
 #[derive(Debug, Default)]
@@ -29,9 +33,23 @@ pub struct CatchUp {
     reading: usize,
     /// When the next read may begin.
     free_at_ms: u64,
+    /// The size of the shard's longest send queue.
+    queued_bytes: usize,
+}
+
+impl CatchUp {
+    fn count_read(&mut self, bytes: u64, now_ms: u64) {
+        if self.queued_bytes > CONGESTED_BYTES {
+            self.free_at_ms = self.free_at_ms.max(now_ms) + bytes * 1_000 / CONGESTED_BYTES_PER_S;
+        }
+    }
 }
 
 impl Replication {
+    pub(crate) fn set_longest_send_queue(&mut self, bytes: usize) {
+        self.catch_up.queued_bytes = bytes;
+    }
+
     /// Queues a read that Raft has requested, because a follower needs entries that are only in the files.
     pub(crate) fn read_for_follower(&mut self, context: &mut ShardContext, fetch: EntryFetch) {
         if self.catch_up.waiting.len() >= CATCH_UPS_WAITING_MAX {
@@ -93,9 +111,31 @@ impl Replication {
         entries.truncate(entries.partition_point(|entry| entry.index < high));
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         context.metrics.catch_up_bytes.add(bytes as u64);
-        let cost_ms = bytes as u64 * 1_000 / CATCH_UP_BYTES_PER_S;
-        self.catch_up.free_at_ms = self.catch_up.free_at_ms.max(context.now.mono_ms) + cost_ms;
+        self.catch_up.count_read(bytes as u64, context.now.mono_ms);
         context.driver.on_entries_fetched(group, low, entries);
         self.catch_up_due(context);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_fill_the_network_but_not_the_send_queue() {
+        for network_mib_per_s in [80, 120, 400, 1_000] {
+            let (mut catch_up, mut read_mib) = (CatchUp::default(), 0);
+            for now_ms in 0..10_000 {
+                catch_up.queued_bytes =
+                    catch_up.queued_bytes.saturating_sub((network_mib_per_s << 20) / 1_000);
+                if now_ms >= catch_up.free_at_ms {
+                    catch_up.count_read(1 << 20, now_ms);
+                    catch_up.queued_bytes += 1 << 20;
+                    read_mib += 1;
+                }
+                assert!(catch_up.queued_bytes < 2 * CONGESTED_BYTES, "{network_mib_per_s} MiB/s");
+            }
+            assert!(read_mib >= 8 * network_mib_per_s, "{read_mib} MiB in 10 s at {network_mib_per_s} MiB/s");
+        }
     }
 }
