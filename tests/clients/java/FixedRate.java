@@ -2,6 +2,7 @@
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.lang.management.ManagementFactory;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
@@ -79,9 +80,12 @@ final class FixedRate {
             var consuming = inBackground(() -> consume(consumer));
             send(producers, 0, firstMeasured);
             System.out.println("begin");
+            var compiler = ManagementFactory.getCompilationMXBean();
+            long compiledBefore = compiler.getTotalCompilationTime();
             var draining = inBackground(this::drain);
             send(producers, firstMeasured, acknowledged.length);
             sending = false;
+            long compilingMs = compiler.getTotalCompilationTime() - compiledBefore;
             System.out.println("end");
             producers.forEach(KafkaProducer::close);
             if (failure.get() != null) {
@@ -89,7 +93,7 @@ final class FixedRate {
             }
             consuming.get();
             return "{\"acknowledged\":" + percentiles(acknowledged) + ",\"delivered\":" + percentiles(delivered)
-                + ",\"backlog_megabytes_per_second\":" + draining.get() + "}";
+                + ",\"compiling_ms\":" + compilingMs + ",\"backlog_megabytes_per_second\":" + draining.get() + "}";
         }
     }
 

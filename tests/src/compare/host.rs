@@ -1,4 +1,4 @@
-//! The CPU use of the whole machine, which tells whether a latency was measured on a saturated one.
+//! The state of the whole machine: its dirty pages, and its CPU use, which tells whether it was saturated.
 
 /// Share of all cores, including stolen time, from which threads often wait for a core.
 const SATURATED_PERCENT: f64 = 85.0;
@@ -41,6 +41,14 @@ impl CpuUse {
     pub(super) fn is_saturated(self) -> bool {
         self.busy >= SATURATED_PERCENT
     }
+}
+
+/// Writes all dirty pages to disk, so that they do not disturb the next run.
+pub(super) fn sync_disks() {
+    assert!(
+        std::process::Command::new("sync").status().is_ok_and(|status| status.success()),
+        "sync has failed"
+    );
 }
 
 #[cfg(test)]

@@ -7,11 +7,9 @@ use super::one::at;
 use super::side::{Kind, Side};
 use super::warm_up::WarmUp;
 use super::{Figure, Pairing, Plan, Target, disk, java};
-use crate::program::run;
 use crate::topics;
 use crate::wire::Connection;
 use serde_json::Value;
-use std::process::Command;
 use std::time::Duration;
 
 /// Pause after each run, so that written data reaches the disk and deleted files are removed.
@@ -255,7 +253,7 @@ impl Load {
                 ..figure
             }));
         }
-        run("sync", &mut Command::new("sync"));
+        super::host::sync_disks();
         std::thread::sleep(SETTLE);
         self.wait_for_partitions(side);
         figures

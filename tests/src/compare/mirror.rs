@@ -73,7 +73,7 @@ pub(super) fn from_kafka(kind: Kind, plan: &Plan) -> Vec<Figure> {
     let fill = format!("{PRODUCER} -d 600s -n {count}");
     source.create(TOPIC, PARTITIONS, &[]);
     source.bench(TOPIC, &fill);
-    run("sync", &mut Command::new("sync"));
+    super::host::sync_disks();
 
     let maker = (kind == Kind::Kafka).then(|| start_mirror_maker(&from, &to, directory.path()));
     if maker.is_none() {

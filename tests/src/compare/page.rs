@@ -39,8 +39,11 @@ pub fn publish(section: &str, arguments: &[String], table: &Table) -> Result<(),
     let version = run("chronik-server version", Command::new(server_binary()).arg("version"));
     let commit = version.split_whitespace().skip_while(|word| !word.contains("commit")).nth(1);
     let commit = commit.ok_or("chronik-server version names no commit")?;
-    let mut text =
-        format!("Commit {commit}, `bench/compare {}`\n\n{}", arguments.join(" "), table.markdown());
+    let mut text = format!(
+        "Commit {commit}, `bench/compare {}`\n\n{}",
+        arguments.join(" "),
+        table.markdown_for_manual()
+    );
     if let Some(svg) = table.chart.svg() {
         write(path().with_file_name(CHART_FILE), svg)?;
         text += &format!("\n![End-to-end p99 against the rate]({CHART_FILE})\n");

@@ -5,6 +5,9 @@ use super::chart::Chart;
 use super::side::Kind;
 use super::{Figure, Pairing, Target};
 
+/// Number of cells for each pair of configurations. The last one is the target.
+const CELLS: usize = 4;
+
 const SATURATED_NOTE: &str = "† The machine was saturated in at least one round.\n";
 
 /// All figures, in the order in which they were first added.
@@ -69,7 +72,17 @@ impl Table {
     /// notes.
     #[must_use]
     pub fn markdown(&self) -> String {
-        let tables = [self.section(&[Pairing::Durable, Pairing::Cached]), self.section(&[Pairing::Defaults])];
+        self.render(CELLS)
+    }
+
+    /// Like [`Self::markdown`], without the project's targets.
+    pub(super) fn markdown_for_manual(&self) -> String {
+        self.render(CELLS - 1)
+    }
+
+    fn render(&self, cell_count: usize) -> String {
+        let tables = [&[Pairing::Durable, Pairing::Cached][..], &[Pairing::Defaults]]
+            .map(|pairings| self.section(pairings, cell_count));
         let notes = self.notes.iter().map(|note| format!("{note}\n"));
         let is_marked =
             self.rows.iter().flat_map(|row| &row.pairs).any(|pair| pair.saturated.contains(&true));
@@ -79,7 +92,7 @@ impl Table {
 
     /// Renders a table of the rows that have values for any of `pairings`. Returns `None` if there are no
     /// such rows.
-    fn section(&self, pairings: &[Pairing]) -> Option<String> {
+    fn section(&self, pairings: &[Pairing], cell_count: usize) -> Option<String> {
         let has_values = |row: &&Row| pairings.iter().any(|pairing| !row.pairs[*pairing as usize].is_empty());
         let rows: Vec<&Row> = self.rows.iter().filter(has_values).collect();
         if rows.is_empty() {
@@ -87,6 +100,8 @@ impl Table {
         }
         let headings = pairings.iter().flat_map(|pairing| {
             [pairing.column(Kind::Chronik), pairing.column(self.peer), "ratio", "target"]
+                .into_iter()
+                .take(cell_count)
         });
         let headings: Vec<&str> = headings.collect();
         let mut text = format!(
@@ -98,8 +113,10 @@ impl Table {
         for row in rows {
             let scenario = if row.scenario == last { "" } else { row.scenario };
             last = row.scenario;
-            let cells: Vec<String> =
-                pairings.iter().flat_map(|pairing| row.pairs[*pairing as usize].cells(row.unit)).collect();
+            let cells: Vec<String> = pairings
+                .iter()
+                .flat_map(|pairing| row.pairs[*pairing as usize].cells(row.unit).into_iter().take(cell_count))
+                .collect();
             text.push_str(&format!("| {scenario} | {} | {} |\n", row.measure, cells.join(" | ")));
         }
         Some(text)
@@ -113,7 +130,7 @@ impl Pair {
 
     /// Returns four cells: chronik's median, Kafka's median, their ratio, and the target with whether it was
     /// met.
-    fn cells(&self, unit: &str) -> [String; 4] {
+    fn cells(&self, unit: &str) -> [String; CELLS] {
         let (chronik, peer) = (median(&self.chronik), median(&self.peer));
         let comparable = chronik.zip(peer).filter(|(_, theirs)| *theirs > 0.0);
         let ratio = comparable.map(|(ours, theirs)| ours / theirs);
@@ -222,6 +239,11 @@ mod tests {
             | A | rate | 6.00 | 2.00 | 3.00 × | ≥ 3.00 ×: met | 8.00 | 8.00 | 1.00 × | ≥ 1.20 ×: missed |\n\
             \nA note.\n";
         assert_eq!(table.markdown(), expected);
+        assert!(
+            table
+                .markdown_for_manual()
+                .contains("| A | rate | 6.00 | 2.00 | 3.00 × | 8.00 | 8.00 | 1.00 × |\n")
+        );
     }
 
     #[test]

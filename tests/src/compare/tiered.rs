@@ -84,7 +84,7 @@ impl Side {
     fn upload_backlog(&mut self, scenario: &'static str, bucket: &Path, bytes: u64) -> Vec<Figure> {
         self.create("backlog", 1, &[SEGMENTS]);
         self.fill("backlog", bytes);
-        run("sync", &mut std::process::Command::new("sync"));
+        super::host::sync_disks();
         let puts = |side: &Self| side.store_metric("requests_total{operation=\"put\"");
         let (stored, cpu, puts_before, begun) =
             (bytes_below(bucket), self.cpu_seconds(), puts(self), Instant::now());
@@ -232,7 +232,7 @@ pub(super) fn on_s3(kind: Kind, plan: &Plan) -> Vec<Figure> {
     figures.extend(side.read_cold("tiered, S3: cold read, 1 partition", "backlog", bytes, direct, 1.1));
     ["beside", "local"].iter().for_each(|topic| side.create(topic, 1, &[]));
     side.fill("local", bytes.min(1 << 30));
-    run("sync", &mut std::process::Command::new("sync"));
+    super::host::sync_disks();
     let [local, cold] = ["local", "backlog"].map(|topic| p99_beside_a_read(&mut side, topic));
     let beside = "tiered, S3: producing 5,000 records per second beside a read of 100 MB/s";
     let ratio = Figure::new(beside, "p99 beside a cold read / beside a local read", "", cold / local);

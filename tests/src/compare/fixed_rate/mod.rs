@@ -13,16 +13,19 @@ use super::side::{Kind, Side};
 use super::table::{Table, number};
 use super::warm_up::WarmUp;
 use super::{Figure, Pairing, Plan, Target, record};
-use crate::program::run;
 use crate::topics;
 use crate::wire::Connection;
-use std::process::Command;
 
 /// The limit on the end-to-end p99 in the search for the highest rate.
 pub(super) const P99_LIMIT_MS: f64 = 25.0;
 
 /// Seconds at the start of each run that are not measured, in which the clients connect.
 const LEAD_IN_SECONDS: u64 = 2;
+
+/// The clients are warm for a scenario once their JIT compiler works for less than this share of a run. On few cores,
+/// a busy compiler triples the p99 with any broker.
+const COMPILING_SHARE_MAX: f64 = 0.15;
+const CLIENT_WARM_UP_RUNS_MAX: usize = 6;
 
 const BACKLOG_TOPIC: &str = "backlog";
 const END_TO_END_P99: &str = "/delivered/1";
@@ -98,6 +101,12 @@ pub(super) fn compare(
         }
     }
     for scenario in scenarios.iter().filter(|scenario| plan.selects(scenario.name)) {
+        if !scenario.warm_up_clients(&mut clients, &mut sides[1], plan) {
+            table.note(format!(
+                "{}: the clients' JIT compiler was still busy after their warm-up.",
+                scenario.title
+            ));
+        }
         sides.iter_mut().for_each(|side| scenario.create(side, plan));
         for round in 1..=plan.rounds {
             for side in &mut sides {
@@ -130,6 +139,20 @@ fn warm_up(clients: &mut Clients, side: &mut Side, plan: &Plan, say: &mut impl F
 }
 
 impl Scenario {
+    /// Lets the clients compile the code that this scenario needs, on a topic of its own. Returns whether they have.
+    fn warm_up_clients(&self, clients: &mut Clients, side: &mut Side, plan: &Plan) -> bool {
+        if self.variant != Variant::Plain {
+            return true;
+        }
+        let load = Self { name: WARM_UP.name, ..*self };
+        load.create(side, plan);
+        let limit_ms = COMPILING_SHARE_MAX * plan.load.as_secs_f64() * 1e3;
+        let is_warm = (0..CLIENT_WARM_UP_RUNS_MAX)
+            .any(|_| at(&load.run(clients, side, plan).report, "/compiling_ms") < limit_ms);
+        load.delete(side);
+        is_warm
+    }
+
     fn create(&self, side: &mut Side, plan: &Plan) {
         side.create(
             self.name,
@@ -219,5 +242,5 @@ impl Scenario {
 /// Waits for a side's background work, so that it does not disturb the next run.
 fn settle(side: &mut Side) {
     side.wait_until_idle();
-    run("sync", &mut Command::new("sync"));
+    super::host::sync_disks();
 }
