@@ -88,7 +88,9 @@ impl WriteBehind {
 
     /// Returns when entries that have been unwritten since `since_ms` are due.
     fn aged_at_ms(&self, context: &ShardContext, since_ms: u64) -> u64 {
-        (since_ms + context.limits.write_behind_age_ms).max(self.next_aged_ms)
+        // Uploads read the files, so a delay here would add to the records that a restore can lose.
+        let paced_ms = if context.limits.tiering.is_some() { 0 } else { self.next_aged_ms };
+        (since_ms + context.limits.write_behind_age_ms).max(paced_ms)
     }
 
     /// Returns the urgent partitions in round-robin order, starting after the one written last.

@@ -33,6 +33,8 @@ pub(crate) struct MemoryStore {
     pub(super) waiting: VecDeque<(JobId, StoreRequest)>,
     /// While set, the upload of records fails.
     rejects_records: bool,
+    /// The paths of all uploads, oldest first.
+    uploaded: Vec<String>,
     request_count: usize,
     loaded_bytes: usize,
 }
@@ -65,7 +67,10 @@ impl MemoryStore {
             {
                 return Err(StoreError::Failed("rejected".to_owned()));
             }
-            StoreRequest::Put(path, body) => drop(self.objects.insert(path, body.concat().into())),
+            StoreRequest::Put(path, body) => {
+                self.uploaded.push(path.clone());
+                self.objects.insert(path, body.concat().into());
+            }
             StoreRequest::Delete(path) => drop(self.objects.remove(&path)),
             StoreRequest::Sweep(directory, selection) => {
                 let (prefix, mut selector) = (format!("{directory}/"), Selector::new(selection));
@@ -335,4 +340,43 @@ fn a_restore_includes_an_object_that_was_in_flight_when_a_generation_began() {
     }
     history.select(&mut listing);
     assert_eq!(listing.objects.len(), rig.store.records().count());
+}
+
+#[test]
+fn the_marker_of_a_new_generation_precedes_its_objects() {
+    for is_being_built in [false, true] {
+        let (mut rig, group) = tiered();
+        rig.fill(group, 1, 10);
+        if is_being_built {
+            rig.advance(rig.shard.context.limits.write_behind_age_ms + 100);
+            rig.hold_jobs = true;
+            rig.advance(4_000);
+        }
+        let context = &rig.shard.context;
+        let directory = context.partitions[&group].directory().to_string();
+        context
+            .remote
+            .budgets
+            .recorded_generation
+            .store(context.generation_of(group) + 1, std::sync::atomic::Ordering::Relaxed);
+        rig.store.uploaded.clear();
+        rig.hold_jobs = false;
+        rig.advance(8_000);
+        assert_eq!(offsets(&mut rig, group)[3], RECORDS + 1);
+        let first = rig.store.uploaded.iter().find(|path| path.contains(&directory)).unwrap();
+        assert!(ObjectKey::parse(name_of(first)).is_none(), "{is_being_built}: {first}");
+    }
+}
+
+#[test]
+fn a_thousand_slow_partitions_upload_within_the_interval_plus_five_seconds() {
+    let (mut rig, _) = tiered();
+    rig.topic("wide", 1_000, &[("remote.storage.enable", "true")]);
+    rig.advance(2_000);
+    let before = rig.store.records().count();
+    for index in 0..1_000 {
+        rig.fill(rig.group("wide", index), 1, 10);
+    }
+    rig.advance(7_000);
+    assert_eq!(rig.store.records().count() - before, 1_000);
 }

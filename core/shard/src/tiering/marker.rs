@@ -26,13 +26,13 @@ impl Marker {
     /// Stores a marker if one is due. Returns whether the current generation has one.
     pub(super) fn proceed(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) -> bool {
         let partition = &context.partitions[&group];
-        let wanted = (context.remote.ownership.generation, partition.log_start);
+        let wanted = (context.generation_of(group), partition.log_start);
         if !context.is_in_store(partition) {
             return true;
         }
         if wanted != self.stored && self.next_at_ms <= context.now.mono_ms {
             let (directory, empty) = (partition.directory(), ObjectList::default());
-            let path = match context.generation_of(group) {
+            let path = match wanted.0 {
                 0 => directory.start_marker(partition.log_start),
                 generation => format!(
                     "{directory}/{}",
@@ -49,7 +49,11 @@ impl Marker {
             context
                 .ask_store(StoreOwner::Task(group, Task::FindMarker), StoreRequest::Head(self.path.clone()));
         }
-        wanted.0 == self.stored.0
+        self.is_stored_for(wanted.0)
+    }
+
+    pub(super) fn is_stored_for(&self, generation: u64) -> bool {
+        self.stored.0 == generation
     }
 
     /// Makes a new marker due, because the stored one is missing.

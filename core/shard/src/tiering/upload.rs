@@ -377,7 +377,8 @@ impl Tiering {
         cut.object.push(read.block, read.data);
         if cut.object.bytes() < limits.object_bytes && position.0 < cut.below {
             self.cut = read_block(context, cut);
-        } else {
+        } else if led.marker.is_stored_for(context.generation_of(group)) {
+            // Otherwise a generation has begun meanwhile, and the object is built again after its marker.
             uploads.finish(context, cut, position, limits);
         }
         None
