@@ -14,6 +14,7 @@
 //!   one mark, which bounds the queue.
 //! - A partition is marked before any client can learn of its change, even from an early acknowledgement.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
 
@@ -45,29 +46,46 @@ impl Marks {
     }
 }
 
+/// Number of watchers that are found by a scan, which needs no allocation.
+const SCANNED_MAX: usize = 32;
+
 /// The consumers that have read a partition since it last changed.
 #[derive(Debug, Default)]
-pub(crate) struct Watchers(Vec<Weak<Marks>>);
+pub(crate) struct Watchers {
+    list: Vec<Weak<Marks>>,
+    /// The addresses of the watchers after the first [`SCANNED_MAX`]. Never iterated, because they differ between runs.
+    indexed: BTreeSet<usize>,
+}
 
 impl Watchers {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.list.is_empty()
     }
 
     pub(super) fn register(&mut self, marks: &Arc<Marks>) {
-        if self.0.iter().any(|known| known.as_ptr() == Arc::as_ptr(marks)) {
+        let address = Arc::as_ptr(marks).addr();
+        let address_of = |known: &Weak<Marks>| known.as_ptr().addr();
+        if self.list.iter().take(SCANNED_MAX).any(|known| address_of(known) == address)
+            || self.indexed.contains(&address)
+        {
             return;
         }
         // A consumer leaves without notice, so departed ones are dropped before the list grows.
-        if self.0.len() == self.0.capacity() {
-            self.0.retain(|known| known.strong_count() > 0);
+        if self.list.len() == self.list.capacity() {
+            self.list.retain(|known| known.strong_count() > 0);
+            self.list.reserve(self.list.len());
+            self.indexed = self.list.iter().skip(SCANNED_MAX).map(address_of).collect();
         }
-        self.0.push(Arc::downgrade(marks));
+        if self.list.len() >= SCANNED_MAX {
+            self.indexed.insert(address);
+        }
+        self.list.push(Arc::downgrade(marks));
     }
 
     /// Marks and unregisters all watchers, and adds the fetches that wait for a mark to `woken`.
     pub(super) fn mark(&mut self, group: RaftGroupId, woken: &mut Vec<Call>) {
-        for marks in self.0.drain(..).filter_map(|marks| marks.upgrade()) {
+        self.indexed.clear();
+        for marks in self.list.drain(..).filter_map(|marks| marks.upgrade()) {
             marks.changed.push(group);
             fence(Ordering::SeqCst);
             woken.extend(marks.waiter.pop());
@@ -243,8 +261,23 @@ mod tests {
             watchers.register(&staying.marks);
             watchers.register(&FetchWatch::default().marks);
         }
-        assert!(watchers.0.len() <= 4);
+        assert!(watchers.list.len() <= 4);
         watchers.mark(GROUP, &mut Vec::new());
         assert_eq!(staying.marks.changed.len(), 1);
+    }
+
+    #[test]
+    fn each_of_many_watchers_gets_one_mark_while_others_come_and_go() {
+        let mut watchers = Watchers::default();
+        let staying: Vec<_> = (0..200).map(|_| FetchWatch::default().marks).collect();
+        for round in 1..=2 {
+            for marks in staying.iter().cycle().take(5_000) {
+                watchers.register(&FetchWatch::default().marks);
+                watchers.register(marks);
+            }
+            assert!(watchers.list.len() <= 4 * staying.len());
+            watchers.mark(RaftGroupId(1), &mut Vec::new());
+            assert!(staying.iter().all(|marks| marks.changed.len() == round));
+        }
     }
 }
