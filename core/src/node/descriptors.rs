@@ -13,7 +13,7 @@ use crate::http;
 /// admin endpoint with its least number of connections.
 const NODE: usize = 64;
 /// Descriptors per shard: three rings with their wake-up descriptors, mailboxes, the WAL, and the files that
-/// its two helper threads have open at one time.
+/// its helper threads usually have open at one time. A job that gets no descriptor is retried.
 const SHARD: usize = 24;
 /// Minimum and maximum number of partition files that a node keeps open. More than the maximum brings no
 /// benefit.

@@ -15,15 +15,17 @@ pub enum JobClass {
     Write,
     /// The preparation of WAL segments.
     Wal,
-    /// Compaction, and the removal of retired files.
+    /// The removal of retired files, which can take many minutes.
     Cleanup,
+    /// Compaction, and the removal of its unused output.
+    Compaction,
 }
 
 impl JobClass {
     /// Returns the number of a shard's threads for this kind.
     #[must_use]
     pub fn thread_count(self) -> usize {
-        if matches!(self, Self::Wal | Self::Cleanup) { 1 } else { 2 }
+        if matches!(self, Self::Wal | Self::Cleanup | Self::Compaction) { 1 } else { 2 }
     }
 
     /// Returns the start of those threads' names.
@@ -35,6 +37,7 @@ impl JobClass {
             Self::Write => "write",
             Self::Wal => "prepare",
             Self::Cleanup => "cleanup",
+            Self::Compaction => "compact",
         }
     }
 }
@@ -45,12 +48,10 @@ impl FileJob {
     pub fn class(&self) -> JobClass {
         match self.0 {
             Work::Read { .. } | Work::Entries { .. } | Work::FindTime { .. } => JobClass::Read,
-            Work::Compact(_)
-            | Work::Discard(_)
-            | Work::Unlink(_)
-            | Work::RemoveDirectory(_)
-            | Work::Pool(_)
-            | Work::Release(_) => JobClass::Cleanup,
+            Work::Compact(_) | Work::Discard(_) => JobClass::Compaction,
+            Work::Unlink(_) | Work::RemoveDirectory(_) | Work::Pool(_) | Work::Release(_) => {
+                JobClass::Cleanup
+            }
             Work::Append(_)
             | Work::Allocate(_)
             | Work::Sync(_)

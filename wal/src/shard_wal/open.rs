@@ -94,8 +94,8 @@ impl ShardWal {
         })
     }
 
-    /// Performs all pending WAL writes, blocking. Segments are prepared without pauses. A full disk is an
-    /// error here, because startup does not wait for space.
+    /// Performs all pending WAL writes, blocking. A full disk is an error here, because startup does not wait
+    /// for space.
     pub(crate) fn write_pending(&mut self, disk: &dyn Disk) -> Result<(), WalError> {
         while self.has_pending() {
             while let Some(turn) = self.start_turn() {

@@ -54,7 +54,8 @@ impl ScheduledDisk {
             && self.scheduler.is_limited()
     }
 
-    /// Frees the blocks of an unlinked file, unless a hard link or a reader still needs them.
+    /// Frees the blocks of an unlinked file, unless a hard link or a reader still needs them. If a crash undoes the
+    /// unlink, startup removes the shortened file without needing its contents.
     fn free_in_steps(&self, file: &dyn DiskFile) -> io::Result<()> {
         let mut len = if file.is_unreachable()? { file.len()? } else { 0 };
         while len > 0 {
@@ -76,7 +77,13 @@ impl Disk for ScheduledDisk {
         let inner = self.inner.open(path, mode)?;
         Ok(match self.covers(path) {
             true => {
-                Arc::new(ScheduledFile { inner, scheduler: self.scheduler.clone(), dirty: Mutex::default() })
+                let is_temporary = path.extension().is_some_and(|extension| extension == "tmp");
+                Arc::new(ScheduledFile {
+                    inner,
+                    is_temporary,
+                    scheduler: self.scheduler.clone(),
+                    dirty: Mutex::default(),
+                })
             }
             false => inner,
         })
@@ -134,6 +141,8 @@ impl Disk for ScheduledDisk {
 struct ScheduledFile {
     inner: Arc<dyn DiskFile>,
     scheduler: Arc<IoScheduler>,
+    /// Whether this is the temporary file of `replace_file`, which a retry writes again in full.
+    is_temporary: bool,
     dirty: Mutex<Dirty>,
 }
 
@@ -260,7 +269,8 @@ impl DiskFile for ScheduledFile {
         let write =
             |at, piece: Range<usize>| self.inner.write_back(at, piece.len() as u64).map(|()| piece.len());
         // ORDER: Linux reports a lost page only once, so this error must not look like a full disk, which is retried.
-        in_pieces(&self.scheduler, position, len as usize, write).map(drop).map_err(io::Error::other)
+        let classify = |error| if self.is_temporary { error } else { io::Error::other(error) };
+        in_pieces(&self.scheduler, position, len as usize, write).map(drop).map_err(classify)
     }
 
     fn fdatasync(&self) -> io::Result<()> {
