@@ -374,9 +374,9 @@ fn a_thousand_slow_partitions_upload_within_the_interval_plus_five_seconds() {
     rig.topic("wide", 1_000, &[("remote.storage.enable", "true")]);
     rig.advance(2_000);
     let before = rig.store.records().count();
-    for index in 0..1_000 {
-        rig.fill(rig.group("wide", index), 1, 10);
-    }
+    // One WAL write, so that no WAL recycling writes the files early.
+    let batches = (0..1_000).map(|index| (rig.group("wide", index), records_of(&[b"slow"], WALL_MS)));
+    rig.answer(Request::Produce(slice(batches.collect(), Acks::All)));
     rig.advance(7_000);
     assert_eq!(rig.store.records().count() - before, 1_000);
 }
