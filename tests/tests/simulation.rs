@@ -158,33 +158,63 @@ fn outages_lose_batches_that_were_acknowledged_early() {
     assert!((0..40).any(loses));
 }
 
-/// Seeds known to have covered all feature-fault pairs. They are tried first to keep the suite fast.
-const SEEDS_WITH_ALL_PAIRS: &[u64] = &[2155, 3744, 3772, 260, 276, 58, 10, 1158, 1153, 4496, 14670];
+/// Returns a cluster plan with all features, under which the `missing` pair is likely.
+fn plan_for_pair(seed: u64, missing: (&str, &str)) -> RunPlan {
+    let mixed = RunPlan::mixed(seed, 3);
+    let all = RunPlan {
+        transacts: true,
+        churns: true,
+        compacts: true,
+        places: true,
+        retains: true,
+        deletes_records: true,
+        recreates: true,
+        moves: true,
+        rights: true,
+        groups: true,
+        small_limits: true,
+        caching: Some(Caching::Lossless),
+        pools: true,
+        reads_ahead: true,
+        tiers: true,
+        mirrors: true,
+        dead_letters: true,
+        watches: true,
+        ..mixed
+    };
+    match missing {
+        // Data is damaged only while all replicas exist, which other faults and reassignments mostly prevent.
+        (feature, fault @ ("bit rot" | "lost disk")) => RunPlan {
+            nodes: 3,
+            joiners: 0,
+            crashes: 20,
+            moves: feature == "reassignment",
+            bit_rot: true,
+            wipes: fault == "lost disk",
+            cuts: false,
+            disorder: false,
+            disk_faults: false,
+            store_faults: false,
+            ..all
+        },
+        _ => all,
+    }
+}
 
 #[test]
-#[expect(clippy::print_stderr, reason = "prints the seeds for SEEDS_WITH_ALL_PAIRS")]
+#[expect(clippy::print_stderr, reason = "shows which pairs are rare")]
 #[ignore = "slow: run tests/run-ignored"]
 fn every_feature_meets_every_fault() {
-    let (mut pairs, mut useful) = (Pairs::default(), Vec::new());
-    // If the known seeds no longer suffice, those that enable the rare features and faults are the most promising.
-    let is_promising = |seed: &u64| {
-        let plan = RunPlan::mixed(*seed, 3);
-        let features =
-            plan.places && plan.pools && plan.reads_ahead && plan.tiers && plan.groups && plan.dead_letters;
-        features && plan.power_cuts && plan.disk_faults && plan.wipes && plan.bit_rot
-    };
-    for seed in SEEDS_WITH_ALL_PAIRS.iter().copied().chain((0..).filter(is_promising).take(2_000)) {
-        let report = run(&RunPlan::mixed(seed, 3)).unwrap_or_else(|why| panic!("{why}"));
+    let mut pairs = Pairs::default();
+    for seed in 0..500 {
+        let Some(&missing) = pairs.missing().first() else { return };
+        let report = run(&plan_for_pair(seed, missing)).unwrap_or_else(|why| panic!("{why}"));
         if pairs.add(&report) > 0 {
-            useful.push(seed);
             eprintln!(
                 "seed {seed} leaves {} pairs, such as {:?}",
                 pairs.missing().len(),
                 pairs.missing().first()
             );
-        }
-        if pairs.missing().is_empty() {
-            return eprintln!("all pairs are covered by the seeds {useful:?}");
         }
     }
     panic!("these features and faults never occurred together: {:?}", pairs.missing());
