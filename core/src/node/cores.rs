@@ -21,14 +21,14 @@ pub(super) struct ShardCores {
 }
 
 impl ShardCores {
-    /// Returns the listed cores, or else free ones. Linux tends to run an unpinned shard on the core of a local
+    /// Returns free cores, among the listed ones if any. Linux tends to run an unpinned shard on the core of a local
     /// client, which costs up to a fifth of the throughput.
     pub(super) fn choose(listed: &[usize], shard_count: usize, node: NodeId) -> Self {
         const PREFIX: &str = "chronik-core";
         let available = available_cpus();
         if !listed.is_empty() {
-            let reservations = listed.iter().filter_map(|core| reserve(PREFIX, *core).ok()).collect();
-            return Self { cores: listed.to_vec(), reservations };
+            return Self::first_free(PREFIX, listed, shard_count)
+                .unwrap_or_else(|| Self { cores: listed.to_vec(), ..Self::default() });
         }
         // Under a CPU quota, the cores are shared with unknown containers.
         if usable_cpu_count() < available.len() {
@@ -43,18 +43,23 @@ impl ShardCores {
         cores.reverse();
         let start = ((i64::from(node.0) - 1) * count as i64).checked_rem_euclid(cores.len() as i64);
         cores.rotate_left(start.unwrap_or(0) as usize);
+        Self::first_free(prefix, &cores, count).unwrap_or_default()
+    }
+
+    fn first_free(prefix: &str, cores: &[usize], count: usize) -> Option<Self> {
         let mut chosen = Self::default();
-        for core in cores {
+        for &core in cores {
             match reserve(prefix, core) {
                 Err(error) if error.kind() == ErrorKind::AddrInUse => continue,
                 reserved => chosen.reservations.extend(reserved),
             }
             chosen.cores.push(core);
             if chosen.cores.len() == count {
-                return chosen;
+                tracing::info!(cores = ?chosen.cores, "the shards are pinned to cores that no other node uses");
+                return Some(chosen);
             }
         }
-        Self::default()
+        None
     }
 }
 
@@ -77,7 +82,7 @@ pub(super) fn restrict_to(cores: &[usize]) -> Result<(), String> {
         });
         return Err(format!(
             "the setting cores names core {missing}, but this process may run only on {}: list core numbers \
-             from those",
+             from those, not a count",
             ranges.collect::<Vec<_>>().join(",")
         ));
     }
