@@ -509,12 +509,6 @@ impl Shard {
         self.context.driver.set_visits_max(visits_max);
     }
 
-    /// Reports the bytes in the longest send queue of the shard's peer connections.
-    #[doc(hidden)]
-    pub fn set_longest_send_queue(&mut self, bytes: usize) {
-        self.replication.set_longest_send_queue(bytes);
-    }
-
     /// Returns the shard's replicas, for inspection by the simulator.
     #[must_use]
     pub fn partitions(&self) -> &BTreeMap<RaftGroupId, Partition> {

@@ -200,7 +200,6 @@ impl Pump {
                 (read_at_ms, ran_before_ns) = (present.mono_ms, clock::thread_cpu_ns());
             }
             let visits_before = self.shard.borrow().driver().counters().visits;
-            self.shard.borrow_mut().set_longest_send_queue(self.peers.longest_send_queue());
             for taken in 1..=MESSAGES_PER_STEP {
                 match self.router.next() {
                     Some(Inbound::Event(event)) => {

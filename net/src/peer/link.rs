@@ -160,12 +160,6 @@ impl Link {
         pushed
     }
 
-    /// Returns the number of bytes in the send queue.
-    #[must_use]
-    pub fn queued_bytes(&self) -> usize {
-        self.core.queue.borrow().len_bytes()
-    }
-
     /// Returns the remote node while the connection is up.
     #[must_use]
     pub fn peer(&self) -> Option<PeerInfo> {

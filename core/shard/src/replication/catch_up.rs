@@ -1,7 +1,7 @@
 //! Reads entries from the partition files for lagging followers. Helper threads do the reads, a few at a time.
 //!
-//! The I/O scheduler paces their use of the disk. A fixed rate, which producers could outrun, applies only while
-//! the network does not keep up.
+//! The followers' acknowledgements pace the reads. Raft's own flow control is per group, so many groups together
+//! would overrun a follower's memory or the send queue, and their entries would be sent again and again.
 
 use std::collections::VecDeque;
 
@@ -20,11 +20,14 @@ const CATCH_UP_READS_MAX: usize = 2;
 /// Maximum number of queued reads. There is about one per lagging follower of each Raft group.
 const CATCH_UPS_WAITING_MAX: usize = 4_096;
 
-/// A peer connection with more queued bytes is congested. Heartbeats and new records wait behind these bytes.
-const CONGESTED_BYTES: usize = 4 << 20;
+/// Number of bytes that a shard may read without delay before its followers acknowledge them.
+const WINDOW_BYTES: u64 = 4 << 20;
 
-/// Maximum bytes per second that a shard reads for followers while one of its peer connections is congested.
-const CONGESTED_BYTES_PER_S: u64 = 64 << 20;
+/// The rate of reads while the window is full, so that one silent follower cannot stop the others.
+const FULL_WINDOW_BYTES_PER_S: u64 = 64 << 20;
+
+/// Number of recent reads that the window covers.
+const TRACKED_READS_MAX: usize = 64;
 
 /// The state of file reads for followers.
 #[derive(Debug, Default)]
@@ -33,23 +36,31 @@ pub struct CatchUp {
     reading: usize,
     /// When the next read may begin.
     free_at_ms: u64,
-    /// The size of the shard's longest send queue.
-    queued_bytes: usize,
+    unacknowledged: VecDeque<SentRead>,
+}
+
+#[derive(Debug)]
+struct SentRead {
+    group: RaftGroupId,
+    last: RaftIndex,
+    bytes: u64,
 }
 
 impl CatchUp {
-    fn count_read(&mut self, bytes: u64, now_ms: u64) {
-        if self.queued_bytes > CONGESTED_BYTES {
-            self.free_at_ms = self.free_at_ms.max(now_ms) + bytes * 1_000 / CONGESTED_BYTES_PER_S;
+    /// Adds a read to the window, and delays the next one if the window is full.
+    fn count_read(&mut self, read: SentRead, now_ms: u64, is_unacknowledged: impl Fn(&SentRead) -> bool) {
+        self.unacknowledged.retain(is_unacknowledged);
+        if self.unacknowledged.iter().map(|sent| sent.bytes).sum::<u64>() >= WINDOW_BYTES {
+            self.free_at_ms = self.free_at_ms.max(now_ms) + read.bytes * 1_000 / FULL_WINDOW_BYTES_PER_S;
         }
+        if self.unacknowledged.len() == TRACKED_READS_MAX {
+            self.unacknowledged.pop_front();
+        }
+        self.unacknowledged.push_back(read);
     }
 }
 
 impl Replication {
-    pub(crate) fn set_longest_send_queue(&mut self, bytes: usize) {
-        self.catch_up.queued_bytes = bytes;
-    }
-
     /// Queues a read that Raft has requested, because a follower needs entries that are only in the files.
     pub(crate) fn read_for_follower(&mut self, context: &mut ShardContext, fetch: EntryFetch) {
         if self.catch_up.waiting.len() >= CATCH_UPS_WAITING_MAX {
@@ -111,7 +122,12 @@ impl Replication {
         entries.truncate(entries.partition_point(|entry| entry.index < high));
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         context.metrics.catch_up_bytes.add(bytes as u64);
-        self.catch_up.count_read(bytes as u64, context.now.mono_ms);
+        if let Some(last) = entries.last() {
+            let read = SentRead { group, last: last.index, bytes: bytes as u64 };
+            self.catch_up.count_read(read, context.now.mono_ms, |sent| {
+                context.driver.progress(sent.group).iter().any(|member| member.matched < sent.last)
+            });
+        }
         context.driver.on_entries_fetched(group, low, entries);
         self.catch_up_due(context);
     }
@@ -121,21 +137,33 @@ impl Replication {
 mod tests {
     use super::*;
 
-    #[test]
-    fn reads_fill_the_network_but_not_the_send_queue() {
-        for network_mib_per_s in [80, 120, 400, 1_000] {
-            let (mut catch_up, mut read_mib) = (CatchUp::default(), 0);
-            for now_ms in 0..10_000 {
-                catch_up.queued_bytes =
-                    catch_up.queued_bytes.saturating_sub((network_mib_per_s << 20) / 1_000);
-                if now_ms >= catch_up.free_at_ms {
-                    catch_up.count_read(1 << 20, now_ms);
-                    catch_up.queued_bytes += 1 << 20;
-                    read_mib += 1;
-                }
-                assert!(catch_up.queued_bytes < 2 * CONGESTED_BYTES, "{network_mib_per_s} MiB/s");
+    /// Returns the MiB that were read in a second, and the most that were unacknowledged.
+    fn one_second(follower_mib_per_s: u64) -> (u64, u64) {
+        let (mut catch_up, mut read_mib, mut stored_thousandths, mut ahead_mib) =
+            (CatchUp::default(), 0, 0, 0);
+        for now_ms in 0..1_000 {
+            stored_thousandths = (stored_thousandths + follower_mib_per_s).min(read_mib * 1_000);
+            let stored_mib = stored_thousandths / 1_000;
+            while now_ms >= catch_up.free_at_ms {
+                read_mib += 1;
+                let read = SentRead { group: RaftGroupId(1), last: RaftIndex(read_mib), bytes: 1 << 20 };
+                catch_up.count_read(read, now_ms, |sent| stored_mib < sent.last.0);
             }
-            assert!(read_mib >= 8 * network_mib_per_s, "{read_mib} MiB in 10 s at {network_mib_per_s} MiB/s");
+            ahead_mib = ahead_mib.max(read_mib - stored_mib);
         }
+        (read_mib, ahead_mib)
+    }
+
+    #[test]
+    fn reads_keep_pace_with_the_follower_without_overrunning_it() {
+        for rate in [80, 120, 300] {
+            let (read_mib, ahead_mib) = one_second(rate);
+            assert!(read_mib >= rate * 9 / 10 && ahead_mib <= 6, "{rate} MiB/s: {read_mib}, {ahead_mib}");
+        }
+    }
+
+    #[test]
+    fn a_silent_follower_leaves_the_minimum_rate() {
+        assert!((64..80).contains(&one_second(0).0));
     }
 }

@@ -283,11 +283,6 @@ impl Peers {
         self.count(|stats| stats.unsent_frames += unsent);
     }
 
-    /// Returns the number of bytes in the longest send queue.
-    pub(crate) fn longest_send_queue(&self) -> usize {
-        self.outgoing.borrow().values().map(|outgoing| outgoing.link.queued_bytes()).max().unwrap_or(0)
-    }
-
     /// Applies new metadata, in which nodes may have joined, left or changed address.
     pub fn metadata(&self, snapshot: &Arc<Snapshot>) {
         let before = self.adopted.borrow().clone();
