@@ -177,6 +177,8 @@ final class FixedRate {
     private Map<String, Object> configs(Map<String, String> own) {
         Map<String, Object> configs = new HashMap<>(own);
         configs.put("bootstrap.servers", settings.get("bootstrap"));
+        // On loopback, the default buffer of 64 KiB drops packets of Kafka's responses, which stalls a consumer for 200 ms.
+        configs.put("receive.buffer.bytes", "-1");
         if (settings.containsKey("ca")) {
             configs.putAll(Map.of("security.protocol", "SSL", "ssl.truststore.type", "PEM", "ssl.truststore.location", settings.get("ca")));
         }
