@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_tests::number;
-use chronik_tests::sim::{Incident, Pairs, Report, RunPlan, run};
+use chronik_tests::sim::{Caching, Incident, Pairs, Report, RunPlan, run};
 
 /// Time spent on fresh seeds for a single node.
 const FRESH: Duration = Duration::from_secs(20);
@@ -371,7 +371,7 @@ fn planted_bugs_of_producer_state_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_fetch_marks_are_found() {
-    use chronik_tests::sim::{Bug, Caching, Planted};
+    use chronik_tests::sim::{Bug, Planted};
     for (bug, nodes, first) in [(Bug::LeaderChangeNotMarked, 3, 0), (Bug::EarlyAckNotMarked, 1, 0)] {
         let caching = Some(Caching::Lossless);
         find_planted(Planted::Within(bug), first, |seed| RunPlan {
@@ -489,7 +489,7 @@ fn planted_bugs_of_mistakes_are_found() {
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
 fn planted_bugs_of_write_caching_are_found() {
-    use chronik_tests::sim::{Bug, Caching, Planted};
+    use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
