@@ -49,7 +49,7 @@ impl MemoryStore {
 
     /// Returns the objects that hold records.
     fn records(&self) -> impl Iterator<Item = (&String, &Bytes)> {
-        self.objects.iter().filter(|(path, _)| ObjectKey::parse(name_of(path)).is_some())
+        self.objects.iter().filter(|(path, _)| holds_records(path))
     }
 
     fn execute(&mut self, request: StoreRequest) -> Result<StoreResponse, StoreError> {
@@ -62,9 +62,7 @@ impl MemoryStore {
                 self.loaded_bytes += data.len();
                 return Ok(StoreResponse::Data(data));
             }
-            StoreRequest::Put(path, _)
-                if self.rejects_records && ObjectKey::parse(name_of(&path)).is_some() =>
-            {
+            StoreRequest::Put(path, _) if self.rejects_records && holds_records(&path) => {
                 return Err(StoreError::Failed("rejected".to_owned()));
             }
             StoreRequest::Put(path, body) => {
@@ -82,6 +80,10 @@ impl MemoryStore {
         }
         Ok(StoreResponse::Done)
     }
+}
+
+fn holds_records(path: &str) -> bool {
+    ObjectKey::parse(name_of(path)).is_some()
 }
 
 fn name_of(path: &str) -> &str {
@@ -364,7 +366,7 @@ fn the_marker_of_a_new_generation_precedes_its_objects() {
         rig.advance(8_000);
         assert_eq!(offsets(&mut rig, group)[3], RECORDS + 1);
         let first = rig.store.uploaded.iter().find(|path| path.contains(&directory)).unwrap();
-        assert!(ObjectKey::parse(name_of(first)).is_none(), "{is_being_built}: {first}");
+        assert!(!holds_records(first), "{is_being_built}: {first}");
     }
 }
 

@@ -23,18 +23,24 @@ pub(super) struct Marker {
 }
 
 impl Marker {
-    /// Stores a marker if one is due. Returns whether the current generation has one.
-    pub(super) fn proceed(&mut self, context: &mut ShardContext, group: RaftGroupId, term: Term) -> bool {
+    /// Stores a marker if one is due. Returns whether `generation` has one.
+    pub(super) fn proceed(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        term: Term,
+        generation: u64,
+    ) -> bool {
         let partition = &context.partitions[&group];
-        let wanted = (context.generation_of(group), partition.log_start);
+        let wanted = (generation, partition.log_start);
         if !context.is_in_store(partition) {
             return true;
         }
         if wanted != self.stored && self.next_at_ms <= context.now.mono_ms {
             let (directory, empty) = (partition.directory(), ObjectList::default());
-            let path = match wanted.0 {
+            let path = match generation {
                 0 => directory.start_marker(partition.log_start),
-                generation => format!(
+                _ => format!(
                     "{directory}/{}",
                     History::of(generation, partition.log_start, partition.objects().unwrap_or(&empty))
                 ),
@@ -49,7 +55,7 @@ impl Marker {
             context
                 .ask_store(StoreOwner::Task(group, Task::FindMarker), StoreRequest::Head(self.path.clone()));
         }
-        self.is_stored_for(wanted.0)
+        self.is_stored_for(generation)
     }
 
     pub(super) fn is_stored_for(&self, generation: u64) -> bool {

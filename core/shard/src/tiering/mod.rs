@@ -211,9 +211,11 @@ impl Tiering {
         led.uploads.proceed(context, group, &mut self.sending_bytes);
         led.retention.proceed(context, group, term);
         let due_since_ms = led.uploads.due_since_ms(context, group);
+        // Read once, because another shard can raise it at any time.
+        let generation = context.generation_of(group);
         // ORDER: a generation's marker must cover all objects of earlier generations, or a restore skips them.
-        let may_mark = self.identity.may_write() && !led.uploads.has_any_before(context.generation_of(group));
-        if may_mark && led.marker.proceed(context, group, term) {
+        let may_mark = self.identity.may_write() && !led.uploads.has_any_before(generation);
+        if may_mark && led.marker.proceed(context, group, term, generation) {
             if led.scrub_at_ms <= context.now.mono_ms {
                 led.scrub_at_ms = u64::MAX;
                 self.scrubs_due.push_back(group);

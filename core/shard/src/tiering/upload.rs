@@ -378,7 +378,7 @@ impl Tiering {
         if cut.object.bytes() < limits.object_bytes && position.0 < cut.below {
             self.cut = read_block(context, cut);
         } else if led.marker.is_stored_for(context.generation_of(group)) {
-            // Otherwise a generation has begun meanwhile, and the object is built again after its marker.
+            // ORDER: an object follows its generation's marker. Without the marker, it is dropped and built again.
             uploads.finish(context, cut, position, limits);
         }
         None
