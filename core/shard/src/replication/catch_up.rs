@@ -1,7 +1,7 @@
 //! Reads entries from the partition files for lagging followers. Helper threads do the reads, a few at a time.
 //!
-//! The followers' acknowledgements pace the reads. Raft's own flow control is per group, so many groups together
-//! would overrun a follower's memory or the send queue, and their entries would be sent again and again.
+//! The followers' acknowledgements pace the reads. Raft's own flow control limits each group separately.
+//! Together, the groups could exceed a follower's memory budget or the send queue, which causes retransmissions.
 
 use std::collections::VecDeque;
 

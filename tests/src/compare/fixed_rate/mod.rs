@@ -23,7 +23,7 @@ pub(super) const P99_LIMIT_MS: f64 = 25.0;
 const LEAD_IN_SECONDS: u64 = 2;
 
 /// The clients are warm for a scenario once their JIT compiler works for less than this share of a run. On few cores,
-/// a busy compiler triples the p99 with any broker.
+/// a busy compiler dominates the p99.
 const COMPILING_SHARE_MAX: f64 = 0.15;
 const CLIENT_WARM_UP_RUNS_MAX: usize = 6;
 
