@@ -27,7 +27,13 @@ const TOLERANCE_US: u64 = 300;
 
 /// The window holds at least this many average WAL writes, and what the WAL writes in this time.
 const WAL_WRITES_MIN: u64 = 2;
-const WAL_TRAFFIC_US: u64 = 4_000;
+const WAL_TRAFFIC_MS: u64 = 4;
+
+/// Many pieces fit between WAL writes that are further apart than this.
+const SYNCS_APART_US: u64 = 1_000;
+
+/// Pauses leave background work at least this multiple of the WAL's rate.
+const WAL_RATES_MIN: u64 = 4;
 
 /// The WAL writes of all shards since the last adjustment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,6 +55,9 @@ pub(super) struct Window {
     by_latency: u64,
     /// The size that is granted whatever the latency.
     needed: u64,
+    /// The size that determines the pauses.
+    paced_bytes: u64,
+    wal_bytes_per_ms: u64,
     /// The WAL latency with little or no background work.
     baseline_us: Option<u64>,
     idle_us: u64,
@@ -60,6 +69,8 @@ impl Default for Window {
             bytes: BYTES_MAX,
             by_latency: BYTES_MIN,
             needed: BYTES_MAX,
+            paced_bytes: BYTES_MAX,
+            wal_bytes_per_ms: 0,
             baseline_us: None,
             idle_us: IDLE_US,
         }
@@ -74,12 +85,17 @@ impl Window {
         if let Some(latency_us) = wal.squared_us.checked_div(wal.busy_us) {
             self.observe(latency_us, elapsed_us >= IDLE_US);
         }
-        let by_traffic = (wal.bytes * WAL_WRITES_MIN / wal.writes.max(1))
-            .max(wal.bytes * WAL_TRAFFIC_US / elapsed_us.max(1));
+        self.wal_bytes_per_ms = wal.bytes * 1_000 / elapsed_us.max(1);
+        let by_traffic =
+            (wal.bytes * WAL_WRITES_MIN / wal.writes.max(1)).max(self.wal_bytes_per_ms * WAL_TRAFFIC_MS);
         let by_backlog =
             BYTES_MIN << (u64::from((BYTES_MAX / BYTES_MIN).ilog2()) * wal.backlog_percent.min(100) / 100);
         self.needed = if self.idle_us >= IDLE_US { BYTES_MAX } else { by_traffic.max(by_backlog) };
         self.bytes = self.by_latency.max(self.needed);
+        // A disk with a volatile cache completes pieces at once and leaves their cost to the next sync. If syncs are
+        // far apart, only pauses limit that cost.
+        let needs_pauses = wal.writes * SYNCS_APART_US < elapsed_us && self.has_spare_operations();
+        self.paced_bytes = if needs_pauses { self.by_latency.max(by_backlog) } else { self.bytes };
     }
 
     fn observe(&mut self, latency_us: u64, was_undisturbed: bool) {
@@ -124,7 +140,10 @@ impl Window {
 
     /// Returns the pause after a piece that took `took_us`.
     pub(super) fn pause_us(&self, took_us: u64) -> u64 {
-        (took_us * CONTINUOUS_BYTES.saturating_sub(self.bytes) / self.bytes).min(INTERVAL_US)
+        let period_us = self.piece_bytes() * 1_000 / (self.wal_bytes_per_ms * WAL_RATES_MIN).max(1);
+        (took_us * CONTINUOUS_BYTES.saturating_sub(self.paced_bytes) / self.paced_bytes)
+            .min(period_us.saturating_sub(took_us))
+            .min(INTERVAL_US)
     }
 }
 
@@ -166,6 +185,22 @@ mod tests {
             let highest_us = run(&mut window, |bytes| alone_us + bytes / bytes_per_us);
             assert!(highest_us <= 2 * alone_us + 1_000, "{highest_us} µs at {bytes_per_us} MB/s");
             assert!(window.bytes >= bytes_per_us * TOLERANCE_US / 2, "{window:?}");
+        }
+    }
+
+    #[test]
+    fn pieces_between_spaced_wal_writes_are_spread_out_and_still_outrun_them() {
+        for wal_bytes_per_us in [20, 50, 100] {
+            let mut window = after_quiet_second(200);
+            window.adjust(
+                INTERVAL_US,
+                WalActivity { writes: 5, bytes: wal_bytes_per_us * INTERVAL_US, ..writes(2_000) },
+            );
+            for disk_bytes_per_us in [128, 1_024] {
+                let took_us = window.piece_bytes() / disk_bytes_per_us;
+                let rate = window.piece_bytes() / (took_us + window.pause_us(took_us));
+                assert_eq!(rate, (4 * wal_bytes_per_us).clamp(disk_bytes_per_us / 4, disk_bytes_per_us));
+            }
         }
     }
 
