@@ -260,8 +260,13 @@ impl ShardContext {
 
     /// Returns an id that is above all that this shard has used in `term`.
     pub(crate) fn next_object_id(&mut self, group: RaftGroupId, term: Term) -> ObjectId {
+        self.next_object_id_in(self.generation_of(group), term)
+    }
+
+    /// Like [`Self::next_object_id`], for a caller that has checked a generation, which another shard may raise.
+    pub(crate) fn next_object_id_in(&mut self, generation: u64, term: Term) -> ObjectId {
         self.remote.object_count += 1;
-        ObjectId::in_generation(term, self.generation_of(group), self.remote.object_count)
+        ObjectId::in_generation(term, generation, self.remote.object_count)
     }
 
     /// Returns whether a rate limit lets more bytes pass now. Otherwise sets a timer for when it will.

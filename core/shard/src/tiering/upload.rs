@@ -375,11 +375,12 @@ impl Tiering {
         }
         let position = (read.block.next, cut.segment_bytes.take()?.saturating_sub(read.left_bytes));
         cut.object.push(read.block, read.data);
+        let generation = context.generation_of(group);
         if cut.object.bytes() < limits.object_bytes && position.0 < cut.below {
             self.cut = read_block(context, cut);
-        } else if led.marker.is_stored_for(context.generation_of(group)) {
+        } else if led.marker.is_stored_for(generation) {
             // ORDER: an object follows its generation's marker. Without the marker, it is dropped and built again.
-            uploads.finish(context, cut, position, limits);
+            uploads.finish(context, cut, generation, position, limits);
         }
         None
     }
@@ -391,10 +392,11 @@ impl Uploads {
         &mut self,
         context: &mut ShardContext,
         cut: Cut,
+        generation: u64,
         position: (KafkaOffset, u64),
         limits: TieringLimits,
     ) {
-        let (group, id) = (cut.group, context.next_object_id(cut.group, cut.term));
+        let (group, id) = (cut.group, context.next_object_id_in(generation, cut.term));
         let (partition, offsets) = (&context.partitions[&group], cut.object.offsets());
         let knows_aborted = partition.compacted_everywhere <= cut.compacted.max(offsets.start);
         let Some(list) =
