@@ -1,5 +1,9 @@
 //! The state of the whole machine: its dirty pages, and its CPU use, which tells whether it was saturated.
 
+use crate::process::Process;
+use std::process::Command;
+use std::time::Duration;
+
 /// Share of all cores, including stolen time, from which threads often wait for a core.
 const SATURATED_PERCENT: f64 = 85.0;
 
@@ -45,10 +49,10 @@ impl CpuUse {
 
 /// Writes all dirty pages to disk, so that they do not disturb the next run.
 pub(super) fn sync_disks() {
-    assert!(
-        std::process::Command::new("sync").status().is_ok_and(|status| status.success()),
-        "sync has failed"
-    );
+    const TIMEOUT: Duration = Duration::from_secs(600);
+    let status =
+        Process::spawn("sync", &mut Command::new("sync")).expect("sync can be started").wait(TIMEOUT);
+    assert!(status.is_some_and(|status| status.success()), "sync has failed or timed out: {status:?}");
 }
 
 #[cfg(test)]

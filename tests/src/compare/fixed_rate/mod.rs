@@ -25,7 +25,7 @@ const LEAD_IN_SECONDS: u64 = 2;
 /// The clients are warm for a scenario once their JIT compiler works for less than this share of a run. On few cores,
 /// a busy compiler dominates the p99.
 const COMPILING_SHARE_MAX: f64 = 0.15;
-const CLIENT_WARM_UP_RUNS_MAX: usize = 6;
+const CLIENT_WARM_UP_ROUNDS_MAX: usize = 4;
 
 const BACKLOG_TOPIC: &str = "backlog";
 const END_TO_END_P99: &str = "/delivered/1";
@@ -101,7 +101,7 @@ pub(super) fn compare(
         }
     }
     for scenario in scenarios.iter().filter(|scenario| plan.selects(scenario.name)) {
-        if !scenario.warm_up_clients(&mut clients, &mut sides[1], plan) {
+        if !scenario.warm_up_clients(&mut clients, &mut sides, plan) {
             table.note(format!(
                 "{}: the clients' JIT compiler was still busy after their warm-up.",
                 scenario.title
@@ -139,17 +139,19 @@ fn warm_up(clients: &mut Clients, side: &mut Side, plan: &Plan, say: &mut impl F
 }
 
 impl Scenario {
-    /// Lets the clients compile the code that this scenario needs, on a topic of its own. Returns whether they have.
-    fn warm_up_clients(&self, clients: &mut Clients, side: &mut Side, plan: &Plan) -> bool {
+    /// Lets the clients compile the code that this scenario needs with each side, on a topic of its own. Returns
+    /// whether they have.
+    fn warm_up_clients(&self, clients: &mut Clients, sides: &mut [Side; 2], plan: &Plan) -> bool {
         if self.variant != Variant::Plain {
             return true;
         }
         let load = Self { name: WARM_UP.name, ..*self };
-        load.create(side, plan);
+        sides.iter_mut().for_each(|side| load.create(side, plan));
         let limit_ms = COMPILING_SHARE_MAX * plan.load.as_secs_f64() * 1e3;
-        let is_warm = (0..CLIENT_WARM_UP_RUNS_MAX)
-            .any(|_| at(&load.run(clients, side, plan).report, "/compiling_ms") < limit_ms);
-        load.delete(side);
+        let mut compiling_ms = |side: &mut Side| at(&load.run(clients, side, plan).report, "/compiling_ms");
+        let is_warm = (0..CLIENT_WARM_UP_ROUNDS_MAX)
+            .any(|_| sides.iter_mut().map(&mut compiling_ms).sum::<f64>() < 2.0 * limit_ms);
+        sides.iter_mut().for_each(|side| load.delete(side));
         is_warm
     }
 
