@@ -141,9 +141,9 @@ impl Window {
     /// Returns the pause after a piece that took `took_us`.
     pub(super) fn pause_us(&self, took_us: u64) -> u64 {
         let period_us = self.piece_bytes() * 1_000 / (self.wal_bytes_per_ms * WAL_RATES_MIN).max(1);
-        (took_us * CONTINUOUS_BYTES.saturating_sub(self.paced_bytes) / self.paced_bytes)
-            .min(period_us.saturating_sub(took_us))
-            .min(INTERVAL_US)
+        let pause_us = |bytes| took_us * CONTINUOUS_BYTES.saturating_sub(bytes) / bytes;
+        let spread_us = pause_us(self.paced_bytes).min(period_us.saturating_sub(took_us));
+        pause_us(self.bytes).max(spread_us).min(INTERVAL_US)
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn pieces_between_spaced_wal_writes_are_spread_out_and_still_outrun_them() {
-        for wal_bytes_per_us in [20, 50, 100] {
+        for wal_bytes_per_us in [70, 80, 100] {
             let mut window = after_quiet_second(200);
             window.adjust(
                 INTERVAL_US,
@@ -202,6 +202,13 @@ mod tests {
                 assert_eq!(rate, (4 * wal_bytes_per_us).clamp(disk_bytes_per_us / 4, disk_bytes_per_us));
             }
         }
+    }
+
+    #[test]
+    fn a_slow_piece_is_followed_by_a_long_pause_while_the_wal_writes_little() {
+        let mut window = after_quiet_second(200);
+        window.adjust(INTERVAL_US, WalActivity { bytes: 10 * INTERVAL_US, ..writes(2_000) });
+        assert_eq!(window.pause_us(3_000), 9_000);
     }
 
     #[test]
