@@ -42,7 +42,11 @@ impl Schedule {
 
     /// Intended time of the next message, in nanoseconds since the run's base.
     pub fn next_ns(&self) -> u64 {
-        let global = u128::from(self.next * self.client_count + self.client);
+        self.intended_ns(self.next)
+    }
+
+    fn intended_ns(&self, message: u64) -> u64 {
+        let global = u128::from(message * self.client_count + self.client);
         self.start_ns + (global * NANOS_PER_SECOND / u128::from(self.rate_per_second)) as u64
     }
 
@@ -183,6 +187,13 @@ impl Pacing {
         self.schedule.as_ref().map(Schedule::next_ns)
     }
 
+    /// Returns the earliest time at which the coming messages can complete a batch that has space for `room` of
+    /// them, or `None` without a schedule.
+    pub fn batch_due_ns(&self, room: u64, linger_ns: u64) -> Option<u64> {
+        let schedule = self.schedule.as_ref()?;
+        Some(schedule.intended_ns(schedule.next + room.saturating_sub(1)).min(schedule.next_ns() + linger_ns))
+    }
+
     /// Returns whether no more messages are to be sent. Messages that were due within the window are still
     /// sent for `LATE_MAX_NS` after the window ends.
     pub fn is_over(&self, now_ns: u64) -> bool {
@@ -196,6 +207,17 @@ mod tests {
     use clap::Parser;
 
     use super::*;
+
+    #[test]
+    fn a_batch_is_due_when_it_is_full_or_its_first_message_has_lingered() {
+        let schedule = Some(Schedule::new(500, 1_000_000, 0, 1));
+        let pacing = Pacing { schedule, window: Window { start_ns: 0, end_ns: 1 << 30 } };
+        for (room, linger_ns, due_ns) in
+            [(0, 9_000, 500), (1, 9_000, 500), (4, 9_000, 3_500), (99, 9_000, 9_500), (99, 0, 500)]
+        {
+            assert_eq!(pacing.batch_due_ns(room, linger_ns), Some(due_ns));
+        }
+    }
 
     #[test]
     fn times_do_not_drift() {

@@ -15,6 +15,11 @@ use crate::message::Message;
 /// Maximum size of a record apart from its key and value: lengths, deltas and counts.
 const RECORD_OVERHEAD_BYTES_MAX: usize = 32;
 
+/// Returns an upper bound on the size of a message in a batch.
+pub fn record_bytes(message: &Message<'_>) -> usize {
+    message.key.map_or(0, <[u8]>::len) + message.value.len() + RECORD_OVERHEAD_BYTES_MAX
+}
+
 /// Tracks one outstanding message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
@@ -53,9 +58,12 @@ impl OpenBatch {
     pub fn push(&mut self, message: &Message<'_>, intended_ns: u64, timestamp_ms: i64) {
         self.builder.push(timestamp_ms, message.key, Some(message.value));
         self.stamps.push(Stamp { intended_ns, sequence: message.sequence });
-        let record_bytes =
-            message.key.map_or(0, <[u8]>::len) + message.value.len() + RECORD_OVERHEAD_BYTES_MAX;
-        self.record_bytes_max = self.record_bytes_max.max(record_bytes);
+        self.record_bytes_max = self.record_bytes_max.max(record_bytes(message));
+    }
+
+    /// Returns the size of the batch so far.
+    pub fn size_bytes(&self) -> usize {
+        self.builder.size_bytes()
     }
 
     /// Returns whether another message as large as the largest so far would make the batch exceed

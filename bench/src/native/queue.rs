@@ -59,6 +59,11 @@ impl Queue {
         self.open.is_none() && self.full.is_empty() && self.returned.is_empty()
     }
 
+    /// Returns the size of the open batch, or 0 if there is none.
+    pub fn open_bytes(&self) -> usize {
+        self.open.as_ref().map_or(0, OpenBatch::size_bytes)
+    }
+
     /// Returns whether the next batch to send is the open one.
     pub fn next_is_open(&self) -> bool {
         self.returned.is_empty() && self.full.is_empty() && self.open.is_some()

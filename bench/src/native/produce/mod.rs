@@ -17,7 +17,7 @@ use anyhow::{Context, Result};
 use chronik_net::codec::ApiKey;
 use chronik_wal::records::partition_of_key;
 
-use super::batch::Batch;
+use super::batch::{Batch, record_bytes};
 use super::cluster::Cluster;
 use super::partitioner::Sticky;
 use super::producer_id::{ProducerId, ask_producer_id};
@@ -64,6 +64,8 @@ pub struct Producer {
     recorder: Recorder,
     cluster: Cluster<Vec<Sent>>,
     messages: Messages,
+    /// The size of the last message in a batch.
+    record_bytes: usize,
     pacing: Pacing,
     free_tasks: u32,
     tasks: u32,
@@ -141,6 +143,7 @@ impl Producer {
             recorder: run.recorder(part, window),
             messages: Messages::new(&options, run, client),
             pacing: Pacing::new(&options, window, client, options.clients),
+            record_bytes: usize::MAX,
             free_tasks: tasks,
             tasks,
             sticky: Sticky::new(client, partition_count),
@@ -213,7 +216,9 @@ impl Producer {
             if !self.run.admit(self.window, intended_ns) {
                 break;
             }
-            self.enqueue(intended_ns, (now_ns, now_wall_ms));
+            // The loop sleeps while messages would only wait in a batch, so that time counts as their linger.
+            let queued_ns = intended_ns.max(now_ns.saturating_sub(self.linger_ns()));
+            self.enqueue(intended_ns, (queued_ns, now_wall_ms));
             self.free_tasks -= 1;
         }
     }
@@ -227,6 +232,7 @@ impl Producer {
             Some(key) => partition_of_key(key, self.queues.len()),
             None => self.sticky.current(),
         };
+        self.record_bytes = record_bytes(&message);
         let queue = &mut self.queues[partition];
         let filled = queue.push(&message, intended_ns, now, self.options.batch_size as usize);
         if !std::mem::replace(&mut queue.is_listed, true) {
@@ -241,7 +247,7 @@ impl Producer {
     /// Sends the due batches, in at most one request per leader. Returns true if more may be ready to send.
     fn dispatch(&mut self) -> Result<bool> {
         let now_ns = self.run.clock.now_ns();
-        let linger_ns = u64::from(self.options.linger_ms) * NANOS_PER_MILLISECOND;
+        let linger_ns = self.linger_ns();
         self.outgoing.resize_with(self.cluster.channel_count(), Outgoing::default);
         let mut at = 0;
         while let Some(&partition) = self.listed.get(at) {
@@ -308,12 +314,19 @@ impl Producer {
         }
     }
 
+    fn linger_ns(&self) -> u64 {
+        u64::from(self.options.linger_ms) * NANOS_PER_MILLISECOND
+    }
+
     /// Returns how long the loop can sleep if no socket becomes ready.
     fn sleep_ns(&self) -> u64 {
         let now_ns = self.run.clock.now_ns();
-        let linger_ns = u64::from(self.options.linger_ms) * NANOS_PER_MILLISECOND;
+        let linger_ns = self.linger_ns();
         let mut wake_ns = now_ns + SLEEP_NS_MAX;
-        if let Some(next_ns) = self.pacing.next_ns()
+        let open_bytes = self.listed.iter().map(|partition| self.queues[*partition].open_bytes()).max();
+        let room =
+            (self.options.batch_size as usize).saturating_sub(open_bytes.unwrap_or(0)) / self.record_bytes;
+        if let Some(next_ns) = self.pacing.batch_due_ns(room as u64, linger_ns)
             && self.free_tasks > 0
             && !self.has_ended()
         {
