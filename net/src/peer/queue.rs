@@ -73,9 +73,13 @@ impl SendQueue {
     }
 
     /// Takes the oldest frame that may be interleaved with a large frame of `group`. Such a frame belongs to
-    /// another Raft group and is not large itself.
+    /// another Raft group, is not large itself, and does not follow a large frame of its own group.
     pub fn pop_beside(&mut self, group: u64) -> Option<Frame> {
-        let place = self.frames.iter().position(|frame| frame.group != group && !is_long(frame))?;
+        let mut blocked = vec![group];
+        let place = self.frames.iter().position(|frame| {
+            blocked.extend(is_long(frame).then_some(frame.group));
+            !blocked.contains(&frame.group)
+        })?;
         let frame = self.frames.remove(place)?;
         self.bytes -= frame.wire_bytes();
         Some(frame)
@@ -121,13 +125,13 @@ mod tests {
     #[test]
     fn other_groups_interleave_with_a_large_frame_in_order() {
         let mut queue = SendQueue::new(10, 100 << 20);
-        for (group, bytes) in [(1, 10), (2, 20), (3, 9 << 20), (4, 30), (2, 40)] {
+        for (group, bytes) in [(1, 10), (2, 20), (3, 9 << 20), (3, 5), (4, 30), (2, 40)] {
             queue.push(frame(group, bytes), 2).unwrap();
         }
         let beside: Vec<u64> = std::iter::from_fn(|| queue.pop_beside(1)).map(|frame| frame.group).collect();
         assert_eq!(beside, [2, 4, 2]);
         let rest: Vec<u64> = std::iter::from_fn(|| queue.pop()).map(|frame| frame.group).collect();
-        assert_eq!((rest, queue.len_bytes()), (vec![1, 3], 0));
+        assert_eq!((rest, queue.len_bytes()), (vec![1, 3, 3], 0));
     }
 
     #[test]
