@@ -58,6 +58,8 @@ pub(super) fn run(client: &ClientArgs, args: &CheckArgs) -> Result<Outcome, Fail
     };
     let mut findings = check_all("checking partitions", &view, &names)?;
     let suspect: Vec<usize> = (0..names.len()).filter(|at| !findings[*at].problems.is_empty()).collect();
+    // A partition may have been changing its leader.
+    std::thread::sleep(std::time::Duration::from_secs((!suspect.is_empty()).into()));
     let view = StoreView::read(&mut brokers, None)?;
     let again =
         check_all("checking again", &view, &suspect.iter().map(|at| names[*at].clone()).collect::<Vec<_>>())?;
