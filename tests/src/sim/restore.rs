@@ -75,9 +75,10 @@ impl World {
     /// Records the topics that a node knows to be deleted.
     pub(super) fn note_deleted_topics(&mut self, snapshot: &Snapshot) {
         for (id, _) in snapshot.store.deleted.iter() {
-            let folder = layout::topic(*id.as_bytes());
-            let paths = || self.store.below(&folder).map(|(name, _)| format!("{folder}/{name}")).collect();
-            self.deleted_topics.entry(*id.as_bytes()).or_insert_with(paths);
+            self.deleted_topics.entry(*id.as_bytes()).or_insert_with(|| {
+                let folder = layout::topic(*id.as_bytes());
+                self.store.below(&folder).map(|(name, _)| format!("{folder}/{name}")).collect()
+            });
         }
     }
 

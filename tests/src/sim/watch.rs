@@ -25,13 +25,17 @@ use super::producers::ProducerHistory;
 pub const STALE_US_MAX: u64 = 1_500_000;
 
 /// The last observed state of a replica.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Replica {
     peer: PeerId,
     applied: u64,
     high_watermark: i64,
     log_start: i64,
     leads: Option<Term>,
+    leadership: Leadership,
+    local_start: i64,
+    /// The last index that is committed and on the disk.
+    durable: Option<RaftIndex>,
 }
 
 /// The latest leader of a Raft group that was observed serving.
@@ -146,7 +150,13 @@ impl Watch {
                     Leadership::Leader { term } => Some(term),
                     _ => None,
                 },
+                leadership,
+                local_start: partition.local_start().0,
+                durable: driver.persisted(group).min(driver.commit(group)),
             };
+            if self.replicas.get(&(node, group)) == Some(&now) {
+                continue;
+            }
             if let Leadership::Leader { term } | Leadership::Elected { term } = leadership {
                 let known = *self.terms.entry((group, term)).or_insert(node);
                 if known != node {
@@ -159,7 +169,7 @@ impl Watch {
             let offset = self.offsets.entry(group).or_insert(0);
             *offset = now.high_watermark.max(*offset);
             let start = self.local_starts.entry(group).or_insert(0);
-            *start = partition.local_start().0.max(*start);
+            *start = now.local_start.max(*start);
             // A replica that was removed and added again is a new replica, which starts empty.
             let before = self.replicas.insert((node, group), now).filter(|before| before.peer == now.peer);
             self.check_incarnation(node, disk, shard, group, before.is_none())?;

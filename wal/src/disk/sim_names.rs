@@ -40,11 +40,25 @@ impl Names {
                 self.directories.insert(path.clone());
             }
             NameChange::Remove(path) => {
-                self.files.retain(|name, _| !name.starts_with(path));
-                self.directories.retain(|name| !name.starts_with(path));
+                self.files_under(path).iter().for_each(|name| _ = self.files.remove(name));
+                self.directories_under(path).iter().for_each(|name| _ = self.directories.remove(name));
             }
             NameChange::Rename(from, to) => self.rename(from, to),
         }
+    }
+
+    /// Paths are ordered by their components, so those under one path are adjacent.
+    fn files_under(&self, path: &Path) -> Vec<PathBuf> {
+        self.files
+            .range(path.to_owned()..)
+            .map(|(name, _)| name)
+            .take_while(|name| name.starts_with(path))
+            .cloned()
+            .collect()
+    }
+
+    fn directories_under(&self, path: &Path) -> Vec<PathBuf> {
+        self.directories.range(path.to_owned()..).take_while(|name| name.starts_with(path)).cloned().collect()
     }
 
     fn rename(&mut self, from: &Path, to: &Path) {
@@ -53,13 +67,11 @@ impl Names {
             Ok(rest) => Some(to.join(rest)),
             Err(_) => None,
         };
-        let names: Vec<_> = self.files.keys().filter(|name| name.starts_with(from)).cloned().collect();
-        for name in names {
+        for name in self.files_under(from) {
             let inode = self.files.remove(&name).expect("just listed");
             self.files.insert(moved(&name).expect("starts with it"), inode);
         }
-        let names: Vec<_> = self.directories.iter().filter(|name| name.starts_with(from)).cloned().collect();
-        for name in names {
+        for name in self.directories_under(from) {
             self.directories.remove(&name);
             self.directories.insert(moved(&name).expect("starts with it"));
         }
