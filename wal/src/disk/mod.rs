@@ -19,6 +19,7 @@ use std::sync::Arc;
 mod aligned;
 pub(crate) mod destroy;
 mod direct;
+mod guarded_mapping;
 mod origins;
 pub mod os;
 mod patient;
@@ -137,6 +138,14 @@ pub trait DiskFile: Send + Sync {
     }
     /// Makes everything written so far, and the length, durable.
     fn fdatasync(&self) -> io::Result<()>;
+
+    /// Returns whether the file has lost its last name since it was opened.
+    ///
+    /// # Errors
+    /// If the file's metadata cannot be read.
+    fn is_unlinked(&self) -> io::Result<bool> {
+        Ok(false)
+    }
     /// Maps the first `len` bytes for reading. `len` may exceed the file's length. Bytes written later appear
     /// in the mapping, and bytes beyond the end of the file must not be accessed until they are written.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>>;
@@ -215,6 +224,12 @@ pub trait WritableMapping: Send + std::fmt::Debug {
     /// # Panics
     /// If the destination range is not within the mapping.
     fn write(&mut self, bytes: &[u8], position: usize);
+
+    /// Like [`Self::write`], but returns false if the file system rejects the store. The range is then undefined.
+    fn try_write(&mut self, bytes: &[u8], position: usize) -> bool {
+        self.write(bytes, position);
+        true
+    }
 }
 
 /// Durably creates `path` and any missing parents. The parent of each new directory is synced, from the top

@@ -316,17 +316,16 @@ impl DiskFile for OsFile {
         self.has_no_reader(1)
     }
 
+    fn is_unlinked(&self) -> io::Result<bool> {
+        Ok(std::os::unix::fs::MetadataExt::nlink(&self.file.metadata()?) == 0)
+    }
+
     fn is_unreachable(&self) -> io::Result<bool> {
         self.has_no_reader(0)
     }
 
     fn map_writable(&self, len: usize) -> io::Result<Box<dyn WritableMapping>> {
-        // SAFETY: the data directory's lock keeps other processes from modifying or truncating the file, and
-        // this process accesses the file only through the mapping.
-        let map = unsafe { MmapOptions::new().len(len).map_mut(&self.file)? };
-        // Avoids page faults on the first stores. Kernels before 5.14 do not support this advice.
-        let _ = map.advise(memmap2::Advice::PopulateWrite);
-        Ok(Box::new(map))
+        Ok(Box::new(super::guarded_mapping::GuardedMapping::new(self.file.try_clone()?, len)?))
     }
 }
 

@@ -10,7 +10,8 @@
 //! the WAL lacks. It reveals a cache that was removed or truncated (core/docs/safety.md, rule 37).
 //!
 //! Invariants: the header and all blocks are durable before the first record is written, so writing a record
-//! through the mapping never needs disk space. Records are never synced. Their checksums are seeded with the
+//! through the mapping needs disk space only if a copy shares the file's blocks.
+//! Records are never synced. Their checksums are seeded with the
 //! file's random seed, so that the content of a batch cannot be mistaken for a record.
 
 use std::io;
@@ -164,7 +165,8 @@ impl CacheFile {
         self.ring_len
     }
 
-    pub(super) fn write(&mut self, position: u64, Record { group, peer, entry }: &Record) {
+    /// Returns false if the file system rejects the record.
+    pub(super) fn write(&mut self, position: u64, Record { group, peer, entry }: &Record) -> bool {
         let info = FrameInfo {
             kind: FrameKind::Entry,
             entry_kind: EntryKind::Batch,
@@ -176,8 +178,8 @@ impl CacheFile {
             len: u32::try_from(entry.data.len()).expect("a batch that fits the ring"),
         };
         let at = BLOCK + usize::try_from(position).expect("a position in the mapping");
-        self.mapping.write(FrameHeader::new(self.seed, &info, &entry.data).as_bytes(), at);
-        self.mapping.write(&entry.data, at + FRAME_HEADER);
+        self.mapping.try_write(FrameHeader::new(self.seed, &info, &entry.data).as_bytes(), at)
+            && self.mapping.try_write(&entry.data, at + FRAME_HEADER)
     }
 }
 

@@ -125,7 +125,7 @@ impl WriteCache {
         self.in_use.drain(..self.in_use.partition_point(|(turn, _)| *turn <= durable));
         self.queue.drain(..self.queue.partition_point(|queued| queued.turn <= durable));
         let ring_len = file.ring_len();
-        while let Some(queued) = self.queue.front().filter(|queued| queued.after <= durable) {
+        while let Some(queued) = self.queue.front_mut().filter(|queued| queued.after <= durable) {
             let Record { group, entry, .. } = &queued.record;
             let len = file::record_len(entry);
             // A copy never wraps around the end of the ring.
@@ -137,9 +137,11 @@ impl WriteCache {
             }
             if is_planted(Bug::AcknowledgedBeforeCached) {
                 let late = self.late.replace((start, queued.record.clone()));
-                late.into_iter().for_each(|(start, record)| file.write(start % ring_len, &record));
-            } else {
-                file.write(start % ring_len, &queued.record);
+                late.into_iter().for_each(|(start, record)| _ = file.write(start % ring_len, &record));
+            } else if !file.write(start % ring_len, &queued.record) {
+                // This batch and those behind it wait for its WAL write, as without write caching.
+                queued.after = queued.turn;
+                return;
             }
             self.head = start + len;
             if self.in_use.back().is_none_or(|(turn, _)| *turn != queued.turn) {
