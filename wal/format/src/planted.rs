@@ -193,6 +193,12 @@ pub enum Bug {
     LeaderChangeNotMarked,
     /// An acknowledgement before the commit does not mark the partition's consumers.
     EarlyAckNotMarked,
+    /// A node keeps its leaderships although its disk hangs or it is cut off from another node.
+    ImpairedLeaderStays,
+    /// A quiescent replica relies on its outgoing connection alone.
+    IncomingLossIgnored,
+    /// Corruption that a read finds is not reported for repair.
+    CorruptionNotReported,
 }
 
 #[cfg(debug_assertions)]

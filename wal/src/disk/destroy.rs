@@ -15,7 +15,7 @@ pub(crate) enum Reason {
     /// They are below the durable start of the Raft log: a user's retention or DeleteRecords has passed them, or
     /// the object store or a metadata image has replaced them.
     BelowLogStart,
-    /// A durable compacted segment has replaced them.
+    /// A durable compacted or repaired segment has replaced them.
     Compacted,
     /// A user has deleted the topic, or a reassignment has completed without this replica.
     ReplicaRemoved,

@@ -5,7 +5,7 @@
 //! lack of space has therefore changed nothing. Any bytes that it wrote are beyond the end that readers see,
 //! and the retry overwrites them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -78,7 +78,34 @@ pub(super) struct Plan<'a> {
     pub(super) is_allocated_ahead: bool,
 }
 
-impl Plan<'_> {
+impl<'a> Plan<'a> {
+    /// Creates a plan that never rolls, for a segment that will replace others.
+    pub(super) fn of_one_segment(
+        cache: &'a Arc<FileCache>,
+        dir: &Path,
+        group: RaftGroupId,
+        limits: FileLimits,
+        wall_ms: i64,
+    ) -> Self {
+        let no_roll =
+            RollPolicy { segment_bytes: u64::MAX, segment_ms: i64::MAX, jitter_ms: 0, is_compacted: true };
+        Self {
+            dir: dir.to_owned(),
+            group,
+            cache,
+            limits,
+            policy: no_roll,
+            wall_ms,
+            segments: Vec::new(),
+            snapshots: Vec::new(),
+            continues: false,
+            may_roll: false,
+            held: Vec::new(),
+            placed: PlacedBehind::default(),
+            is_allocated_ahead: false,
+        }
+    }
+
     /// Begins a segment at the log's end.
     pub(super) fn create(&mut self, end: &SegmentSummary) {
         let head = RaftFileHeader {
@@ -234,7 +261,7 @@ impl Plan<'_> {
             || entry.index.0 - shape.head.first_index.0 > OFFSET_SPAN_MAX.unsigned_abs()
     }
 
-    fn roll(&mut self, snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>) {
+    pub(super) fn roll(&mut self, snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>) {
         let end = self.seal();
         self.snapshots.extend(snapshot(end.next_offset));
         self.create(&end);

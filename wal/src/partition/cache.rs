@@ -218,8 +218,17 @@ impl FileCache {
 
     /// Evicts all entries of a segment. Its files are reopened when they are next needed.
     pub(super) fn let_go(&self, files: &SegmentFiles) {
+        self.evict_from(files, Slot::Write(Part::Log));
+    }
+
+    /// Like [`Self::let_go`], but keeps the handles for writing.
+    pub(super) fn close_readers(&self, files: &SegmentFiles) {
+        self.evict_from(files, Slot::Read(Part::Log));
+    }
+
+    fn evict_from(&self, files: &SegmentFiles, slot: Slot) {
         let mut state = self.lock();
-        let first = Key { segment: files.id, slot: Slot::Write(Part::Log) };
+        let first = Key { segment: files.id, slot };
         let last = Key { segment: files.id, slot: Slot::Map };
         let keys: Vec<Key> = state.open.range(first..=last).map(|(key, _)| *key).collect();
         for key in keys {

@@ -17,7 +17,7 @@ pub enum JobClass {
     Wal,
     /// The removal of retired files, which can take many minutes.
     Cleanup,
-    /// Compaction, and the removal of its unused output.
+    /// Compaction, scrubbing and repair, and the removal of their unused output.
     Compaction,
 }
 
@@ -48,7 +48,7 @@ impl FileJob {
     pub fn class(&self) -> JobClass {
         match self.0 {
             Work::Read { .. } | Work::Entries { .. } | Work::FindTime { .. } => JobClass::Read,
-            Work::Compact(_) | Work::Discard(_) => JobClass::Compaction,
+            Work::Compact(_) | Work::Discard(_) | Work::Verify { .. } => JobClass::Compaction,
             Work::Unlink(_) | Work::RemoveDirectory(_) | Work::Pool(_) | Work::Release(_) => {
                 JobClass::Cleanup
             }

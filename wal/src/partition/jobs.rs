@@ -54,6 +54,11 @@ pub(super) enum Work {
         min_one_batch: bool,
         hides_empty: bool,
     },
+    Verify {
+        view: SegmentView,
+        from: KafkaOffset,
+        max_bytes: usize,
+    },
     Entries {
         view: SegmentView,
         from: RaftIndex,
@@ -131,12 +136,12 @@ impl FileJob {
                 // A partition without files has no directory, so a directory with this name may belong to a
                 // newer partition. Check the topic id.
                 let own = topic_id_in(patient, &from).is_some_and(|id| id == topic_id_text(topic_id));
+                segments.iter().for_each(|files| cache.forget(files));
                 let moved = if own {
                     move_directory(patient, &from, to, Some(Reason::ReplicaRemoved))
                 } else {
                     Ok(None)
                 };
-                segments.iter().for_each(|files| cache.forget(files));
                 FileDone::Moved(moved)
             }
             Work::RemoveDirectory(path) => {
@@ -153,6 +158,7 @@ impl FileJob {
                     false => read,
                 }))
             }
+            Work::Verify { view, from, max_bytes } => FileDone::Read(view.verify(disk, from, max_bytes)),
             Work::Entries { view, from, max_bytes } => FileDone::Entries(view.entries(disk, from, max_bytes)),
             Work::FindTime { views, timestamp, from, up_to } => {
                 FileDone::FoundTime(find_time(disk, &views, timestamp, from, up_to))
@@ -180,6 +186,7 @@ impl std::fmt::Debug for FileJob {
             Work::SetAside(_) => "FileJob::SetAside",
             Work::Release(_) => "FileJob::Release",
             Work::Read { .. } => "FileJob::Read",
+            Work::Verify { .. } => "FileJob::Verify",
             Work::Entries { .. } => "FileJob::Entries",
             Work::FindTime { .. } => "FileJob::FindTime",
         })
@@ -191,6 +198,8 @@ pub(super) struct SyncJob {
     pub(super) cache: Arc<FileCache>,
     pub(super) dir: PathBuf,
     pub(super) files: Vec<(Arc<SegmentFiles>, Part)>,
+    /// The id of the active segment.
+    pub(super) active: Option<u64>,
     pub(super) others: Vec<PathBuf>,
     /// Whether files were created in the directory.
     pub(super) names: bool,
@@ -205,7 +214,14 @@ impl SyncJob {
         for (files, part) in &self.files {
             let path = files.path(*part);
             let file = self.cache.syncer(disk, files, *part);
-            let synced = file.and_then(|file| file.fdatasync());
+            let synced = file.and_then(|file| {
+                file.fdatasync()?;
+                // Startup rebuilds an index.
+                if *part != Part::Index && !files.is_dropped() && file.is_unlinked()? {
+                    super::unlinked::restore(disk, &*file, &path, self.active == Some(files.id))?;
+                }
+                Ok(())
+            });
             synced.map_err(|error| fatal(&path, "fdatasync", error))?;
         }
         for path in &self.others {
@@ -262,10 +278,11 @@ pub(super) struct DropJob {
 impl DropJob {
     fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         for files in &self.segments {
+            // ORDER: a concurrent read must know why the file is missing.
+            self.cache.forget(files);
             for part in Part::ALL {
                 rename_deleted(disk, &files.path(part))?;
             }
-            self.cache.forget(files);
         }
         self.snapshots.iter().try_for_each(|path| rename_deleted(disk, path))
     }

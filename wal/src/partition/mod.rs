@@ -19,7 +19,8 @@
 //! `mapped`, `read_past`, `index`), `retention`, `open` (built on `open_segment`, `scan`), `salvage`,
 //! `beyond_wal`, `set_aside`, `delete`. `jobs` is the code that helper threads run.
 //!
-//! `compact` rewrites the closed segments of a compacted topic without their superseded records.
+//! `compact` rewrites the closed segments of a compacted topic without their superseded records, and corrupt
+//! segments from other replicas. `verify` reads for the scrubber.
 //!
 //! Invariants:
 //! - Only committed entries are appended, in order and without gaps, so a file is never truncated while the
@@ -66,6 +67,8 @@ mod segment;
 mod set_aside;
 #[cfg(test)]
 mod tests;
+mod unlinked;
+mod verify;
 mod view;
 mod walk;
 mod write;
@@ -76,7 +79,10 @@ use std::sync::Arc;
 
 pub use append::ProducerSnapshot;
 pub use cache::FileCache;
-pub use compact::{Compactable, Compaction, CompactionLimits, CompactionPolicy, CompactionStep, Replacement};
+pub use compact::{
+    Compactable, Compaction, CompactionLimits, CompactionPolicy, CompactionStep, Replacement, SegmentBounds,
+    SegmentRebuild,
+};
 pub use delete::{SweepReport, sweep, sweep_except};
 pub use dump::dump_log;
 pub use error::FilesError;
@@ -167,6 +173,8 @@ pub struct PartitionLog {
     past_cache: bool,
     /// Whether a new segment reuses a file from the segment pool, if one is available.
     uses_pool: bool,
+    /// Whether the next append closes the active segment.
+    closes_segment: bool,
     /// Base offset of a compacted segment that has replaced other segments. `None` once the replacement is
     /// finalized.
     unsettled: Option<KafkaOffset>,
@@ -197,6 +205,7 @@ impl PartitionLog {
             unlinks: VecDeque::new(),
             past_cache: false,
             uses_pool: false,
+            closes_segment: false,
             unsettled: None,
             allocated_to: 0,
             placed: PlacedBehind::default(),
@@ -268,6 +277,13 @@ impl PartitionLog {
     /// files, so that a gigabyte of mapped data does not count as process memory.
     pub fn unmap(&self) {
         self.segments.iter().for_each(|segment| self.store.cache.let_go(&segment.files));
+    }
+
+    /// Makes later reads of a segment open its files by name again.
+    pub fn reopen(&self, offset: KafkaOffset) {
+        if let Some(segment) = self.segments.get(self.segment_number(offset)) {
+            self.store.cache.close_readers(&segment.files);
+        }
     }
 
     /// Returns the number of segments.

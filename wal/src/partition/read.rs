@@ -6,6 +6,8 @@
 //! reaches a consumer or another replica. Together with the header scan, this costs a measured 0.09 s per GB,
 //! less than the copy to the socket.
 
+use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,15 +18,15 @@ use super::error::FilesError;
 use super::index::{IndexEntry, IndexReader};
 use super::jobs::{FileJob, Work};
 use super::names::{Part, SegmentFiles};
-use super::raft_log_file::{COMPACTED, NonBatchEntry};
+use super::raft_log_file::{COMPACTED, NonBatchEntry, TermRun};
 use super::segment::{NO_TIMESTAMP, Segment, SegmentSummary};
 use super::view::LogView;
 use super::walk::EntryWalk;
-use crate::batch::HEADER_BYTES;
+use crate::batch::{BatchInfo, HEADER_BYTES};
 use crate::disk::Disk;
 use crate::entry::LogEntry;
 use crate::records::find_timestamp;
-use crate::types::{KafkaOffset, RaftIndex};
+use crate::types::{KafkaOffset, RaftIndex, Term};
 
 /// Maximum number of bytes that one read returns, unless the first batch alone is larger. The limit is small
 /// so that the data is still in memory when it is sent, and so that a slow client pins little memory.
@@ -54,6 +56,7 @@ pub(super) struct SegmentView {
     pub(super) shape: SegmentSummary,
     pub(super) active: bool,
     pub(super) others: Arc<Vec<NonBatchEntry>>,
+    terms: Vec<TermRun>,
 }
 
 /// A position in a segment, with the Raft index and offset at that position.
@@ -65,13 +68,55 @@ pub(super) struct Cursor {
 }
 
 impl SegmentView {
+    /// Converts the error of a read. A file that this node has not deleted is lost.
+    pub(super) fn read_error(&self, path: &Path, error: std::io::Error) -> FilesError {
+        let error = FilesError::read(path, error);
+        if self.files.is_dropped() { error } else { super::open_segment::missing(error, 0) }
+    }
+
+    /// Returns the last term that `has_begun`.
+    pub(super) fn term_where(&self, has_begun: impl Fn(&TermRun) -> bool) -> Term {
+        self.terms[..self.terms.partition_point(has_begun)]
+            .last()
+            .map_or(self.shape.head.previous_term, |run| run.term)
+    }
+
+    /// Returns whether the batch at the cursor has a wrong base offset, which its checksum does not cover. A gap is
+    /// accepted only in a compacted log, and only if the following data is consistent with it.
+    fn is_misplaced(&self, log: &mut LogView, cursor: Cursor, info: &BatchInfo) -> bool {
+        let end = cursor.position + info.size_bytes as u64;
+        info.base_offset > cursor.offset
+            && (self.shape.head.version < COMPACTED
+                || !log.goes_on(end, info.next_offset(), self.shape.next_offset))
+    }
+
+    /// Verifies the batch at the cursor, including the fields that its checksum does not cover.
+    pub(super) fn check(
+        &self,
+        log: &mut LogView,
+        cursor: Cursor,
+        info: &BatchInfo,
+    ) -> Result<(), FilesError> {
+        let field = if self.is_misplaced(log, cursor, info) {
+            "base offset"
+        } else if info.leader_epoch.term()
+            != Some(self.term_where(|run| run.first_offset <= info.base_offset))
+        {
+            "leader epoch"
+        } else {
+            return log.checked(cursor.position, info).map(drop);
+        };
+        Err(log
+            .damaged(cursor.position, format!("the batch's {field} differs from the one that was written")))
+    }
+
     pub(super) fn log(&self, disk: &dyn Disk) -> Result<LogView, FilesError> {
         let path = self.files.path(Part::Log);
         let bytes = self.shape.log_bytes;
         let map = self
             .cache
             .map(disk, &self.files, bytes, self.active)
-            .map_err(|error| FilesError::read(&path, error))?;
+            .map_err(|error| self.read_error(&path, error))?;
         Ok(LogView::new(map, path, bytes))
     }
 
@@ -95,7 +140,7 @@ impl SegmentView {
                 None => Ok(None),
             }
         };
-        let found = look().map_err(|error: std::io::Error| FilesError::read(&path, error))?;
+        let found = look().map_err(|error: std::io::Error| self.read_error(&path, error))?;
         Ok(match found {
             Some(entry) if entry.position < self.shape.log_bytes => {
                 Cursor { position: entry.position, index: entry.index, offset: entry.offset }
@@ -114,10 +159,22 @@ impl SegmentView {
         min_one_batch: bool,
     ) -> Result<ReadBatches, FilesError> {
         let mut log = self.log(disk)?;
-        let mut cursor = self.seek(disk, |entry| entry.offset <= from)?;
+        let cursor = self.seek(disk, |entry| entry.offset <= from)?;
         let open = || self.cache.reader(disk, &self.files, Part::Log);
         let bytes = max_bytes.min(READ_BYTES_MAX);
         log.load(open, self.files.id, &self.cache.buffers, cursor.position, bytes);
+        self.read_at(log, cursor, from..up_to, max_bytes, min_one_batch)
+    }
+
+    /// Like [`Self::read`], from a position at or before the first batch.
+    pub(super) fn read_at(
+        &self,
+        mut log: LogView,
+        mut cursor: Cursor,
+        Range { start: from, end: up_to }: Range<KafkaOffset>,
+        max_bytes: usize,
+        min_one_batch: bool,
+    ) -> Result<ReadBatches, FilesError> {
         let mut next_offset = from;
         let mut start = None;
         while cursor.position < log.end() {
@@ -132,15 +189,15 @@ impl SegmentView {
                 Err(error) => return Err(error),
             };
             let end = cursor.position + info.size_bytes as u64;
-            // The checksum does not cover the base offset, so a gap before this batch is accepted only in a
-            // compacted log, and only if the following data is consistent with it.
             let gap = info.base_offset.0 - cursor.offset.0;
-            let misplaced = gap > 0
-                && (self.shape.head.version < COMPACTED
-                    || !log.goes_on(end, info.next_offset(), self.shape.next_offset));
+            let misplaced = self.is_misplaced(&mut log, cursor, &info);
             let batch_end = if misplaced { info.next_offset().plus(-gap) } else { info.next_offset() };
             if batch_end > from {
                 if batch_end > up_to {
+                    // A corrupt offset delta must not look like the end of the records.
+                    if start.is_none() {
+                        self.check(&mut log, cursor, &info)?;
+                    }
                     break;
                 }
                 let first = *start.get_or_insert(cursor.position);
@@ -154,15 +211,8 @@ impl SegmentView {
                 if !fits && !goes_anyway {
                     break;
                 }
-                let sound = match misplaced {
-                    true => Err(log.damaged(
-                        cursor.position,
-                        "the batch's base offset differs from the one that was written",
-                    )),
-                    false => log.checked(cursor.position, &info),
-                };
-                match sound {
-                    Ok(_) => {}
+                match self.check(&mut log, cursor, &info) {
+                    Ok(()) => {}
                     Err(FilesError::Damaged { .. } | FilesError::Read { .. }) if !is_first => break,
                     Err(error) => return Err(error),
                 }
@@ -189,7 +239,10 @@ impl SegmentView {
         let mut entries: Vec<LogEntry> = Vec::new();
         let mut bytes = 0;
         let mut walk = EntryWalk::new(self, disk, from)?;
-        while let Some(entry) = walk.next(from)? {
+        // The entries before any corruption are returned. The next read starts there and reports the error.
+        while let Some(entry) =
+            walk.next(from).or_else(|error| if entries.is_empty() { Err(error) } else { Ok(None) })?
+        {
             bytes += entry.data.len();
             if !entries.is_empty()
                 && (bytes > max_bytes.min(READ_BYTES_MAX) || entries.len() == READ_ENTRIES_MAX)
@@ -291,7 +344,7 @@ impl PartitionLog {
 
     /// Returns the number of the first segment that ends above `offset`. For an offset in a gap, that is the
     /// segment after the gap.
-    fn segment_number(&self, offset: KafkaOffset) -> usize {
+    pub(super) fn segment_number(&self, offset: KafkaOffset) -> usize {
         self.segments.partition_point(|segment| segment.shape.next_offset <= offset)
     }
 
@@ -343,6 +396,7 @@ impl PartitionLog {
             shape: segment.shape,
             active: number + 1 == self.segments.len(),
             others: Arc::clone(&segment.others),
+            terms: segment.terms.clone(),
         })
     }
 }

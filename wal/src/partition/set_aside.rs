@@ -96,10 +96,8 @@ impl SetAsideJob {
             let id = topic_id_in(disk, &dir).unwrap_or_default();
             to = free_name(disk, &store.data_dir, &identity.directory_name(), &id)?;
         }
-        let moved =
-            if is_foreign && !self.was_foreign { Ok(None) } else { move_directory(disk, &dir, to, None) };
         segments.iter().for_each(|segment| store.cache.forget(&segment.files));
-        moved
+        if is_foreign && !self.was_foreign { Ok(None) } else { move_directory(disk, &dir, to, None) }
     }
 }
 

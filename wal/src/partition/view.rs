@@ -59,6 +59,11 @@ impl LogView {
         self.loaded = Wanted { segment, map: &self.map, buffers, range, end }.load(open);
     }
 
+    /// Serves a range from bytes that the caller has read.
+    pub(super) fn set_loaded(&mut self, loaded: Loaded) {
+        self.loaded = Some(loaded);
+    }
+
     /// Whether a range can be read from the same source (read buffer or mapping) as the preceding bytes.
     pub(super) fn is_at_hand(&self, range: &Range<u64>) -> bool {
         self.loaded.as_ref().is_none_or(|loaded| range.end <= loaded.range.end)

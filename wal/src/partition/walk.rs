@@ -39,6 +39,7 @@ impl<'a> EntryWalk<'a> {
                 && other.entry.index == index
             {
                 self.cursor.index = index.next();
+                self.cursor.offset = self.cursor.offset.max(other.entry.base_offset);
                 self.others = rest;
                 if index >= from {
                     return Ok(Some(other.entry.clone()));
@@ -66,6 +67,7 @@ impl<'a> EntryWalk<'a> {
                 return Ok(Some(removed_entry(index, term, &info)));
             }
             self.passed = 0;
+            let at_batch = self.cursor;
             self.cursor = Cursor {
                 position: position + info.size_bytes as u64,
                 index: index.next(),
@@ -74,7 +76,7 @@ impl<'a> EntryWalk<'a> {
             if index < from {
                 continue;
             }
-            self.log.checked(position, &info)?;
+            self.view.check(&mut self.log, at_batch, &info)?;
             let data = self.log.slice(position..self.cursor.position);
             let (kind, base_offset) = (EntryKind::Batch, info.base_offset);
             return Ok(Some(LogEntry { index, term, kind, base_offset, data }));

@@ -96,7 +96,10 @@ impl PartitionLog {
         snapshot: &mut dyn FnMut(KafkaOffset) -> Option<ProducerSnapshot>,
     ) -> Option<FileJob> {
         assert!(!self.is_busy(), "one job that changes files at a time");
-        if entries.is_empty() {
+        let end = self.end().log_bytes;
+        // Directly written batches are already in the active segment's file, and must be appended first.
+        let rolls = self.closes_segment && end > 0 && self.placed.end <= end;
+        if entries.is_empty() && !rolls {
             return None;
         }
         let mut plan = Plan {
@@ -118,6 +121,9 @@ impl PartitionLog {
             Some(active) => plan.resume(&active.files, active.shape),
             None => plan.create(&self.end()),
         }
+        if rolls {
+            plan.roll(snapshot);
+        }
         let mut bytes = 0;
         for (count, entry) in entries.iter().take(APPEND_ENTRIES_MAX).enumerate() {
             bytes += entry.data.len();
@@ -137,6 +143,11 @@ impl PartitionLog {
         let (segments, continues) = (plan.segments, plan.continues);
         self.pending = Some(Pending::Append { segments, continues, snapshots, made: !self.made });
         Some(FileJob(Work::Append(job)))
+    }
+
+    /// Makes the next append begin a new segment, even if it has no entries.
+    pub fn close_segment(&mut self) {
+        self.closes_segment = true;
     }
 
     /// Sets whether subsequent writes bypass the page cache. Used when no reader needs the partition's newest
@@ -179,6 +190,7 @@ impl PartitionLog {
             cache: Arc::clone(&self.store.cache),
             dir: self.dir.clone(),
             files,
+            active,
             others: others.into_iter().chain(dirty.snapshots).collect(),
             names: dirty.names,
             made: dirty.made,
@@ -290,6 +302,7 @@ impl PartitionLog {
     fn appended(&mut self, segments: Vec<PlannedSegment>, continues: bool) {
         for (number, planned) in segments.into_iter().enumerate() {
             if planned.created {
+                self.closes_segment = false;
                 self.allocated_to = planned.files.stale_to();
                 self.placed = PlacedBehind::default();
             }

@@ -294,6 +294,10 @@ impl DiskFile for ScheduledFile {
     fn is_unused(&self) -> io::Result<bool> {
         self.inner.is_unused()
     }
+
+    fn is_unlinked(&self) -> io::Result<bool> {
+        self.inner.is_unlinked()
+    }
 }
 
 struct ScheduledMapping {

@@ -21,6 +21,7 @@
 //!   markers of these transactions can then be removed like tombstones.
 
 mod keys;
+mod rebuild;
 mod replace;
 mod rewrite;
 mod round;
@@ -28,6 +29,7 @@ mod round;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use rebuild::{SegmentBounds, SegmentRebuild};
 pub use replace::Replacement;
 pub(super) use replace::{Discard, ReplaceJob, SettleJob, finish_replacements};
 pub use round::{Compaction, CompactionStep};

@@ -25,8 +25,7 @@ use crate::partition::raft_log_file::{
 use crate::partition::read::SegmentView;
 use crate::partition::segment::SegmentSummary;
 use crate::partition::walk::EntryWalk;
-use crate::partition::{FileLimits, PartitionLog, RollPolicy};
-use crate::placing::PlacedBehind;
+use crate::partition::{FileLimits, PartitionLog};
 use crate::types::{KafkaOffset, RaftGroupId, RaftIndex};
 
 /// Approximate number of bytes that one step processes. Limited because helper threads have other work too.
@@ -199,7 +198,7 @@ impl Compaction {
             None => self.joined(first),
         };
         let (cache, last) = (Arc::clone(&self.cache), self.sources[joined.end - 1].shape);
-        let mut plan = self.plan(&cache, last.appended_ms);
+        let mut plan = Plan::of_one_segment(&cache, &self.dir, self.group, self.limits, last.appended_ms);
         match &self.output {
             Some(output) => plan.resume(&output.files, output.shape),
             None => {
@@ -254,26 +253,6 @@ impl Compaction {
                 Ok(CompactionStep::Replace(Box::new(new), bytes))
             }
             None => Ok(CompactionStep::Read(bytes)),
-        }
-    }
-
-    fn plan<'a>(&self, cache: &'a Arc<FileCache>, wall_ms: i64) -> Plan<'a> {
-        let no_roll =
-            RollPolicy { segment_bytes: u64::MAX, segment_ms: i64::MAX, jitter_ms: 0, is_compacted: true };
-        Plan {
-            dir: self.dir.clone(),
-            group: self.group,
-            cache,
-            limits: self.limits,
-            policy: no_roll,
-            wall_ms,
-            segments: Vec::new(),
-            snapshots: Vec::new(),
-            continues: false,
-            may_roll: false,
-            held: Vec::new(),
-            placed: PlacedBehind::default(),
-            is_allocated_ahead: false,
         }
     }
 }

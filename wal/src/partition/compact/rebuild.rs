@@ -1,0 +1,214 @@
+//! Writes a corrupt segment anew from verified batches, which may come from any replica. The result replaces the
+//! segment as a compacted one does. The state moves into a job for each step.
+//!
+//! Invariants: terms and non-batch entries come from memory. The new segment has the same offsets and Raft indexes
+//! as the old one, which stays untouched until the new one is complete (core/docs/safety.md, rule 37).
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::replace::{Discard, Replacement};
+use crate::batch::{check_crc, peek, removed};
+use crate::disk::Disk;
+use crate::entry::{EntryKind, LogEntry};
+use crate::partition::append::Plan;
+use crate::partition::error::FilesError;
+use crate::partition::jobs::{FileJob, Work, fatal};
+use crate::partition::names::{Part, SegmentFiles, parse_name};
+use crate::partition::raft_log_file::{COMPACTED, RaftFileHeader};
+use crate::partition::read::SegmentView;
+use crate::partition::segment::SegmentSummary;
+use crate::partition::{FileLimits, PartitionLog};
+use crate::types::{KafkaOffset, RaftIndex};
+
+/// The boundaries of a segment.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SegmentBounds {
+    /// See [`PartitionLog::segment_id`].
+    pub id: u64,
+    /// The offset of its first batch, which names its files.
+    pub base_offset: KafkaOffset,
+    /// The offset after its last batch.
+    pub next_offset: KafkaOffset,
+    /// The indexes of its entries.
+    pub indexes: RangeInclusive<RaftIndex>,
+    /// The offset up to which compaction had read the keys when it wrote the segment; 0 if it did not.
+    pub compacted_to: KafkaOffset,
+}
+
+impl PartitionLog {
+    /// Returns the segment that holds an offset.
+    #[must_use]
+    pub fn segment_bounds(&self, offset: KafkaOffset) -> Option<SegmentBounds> {
+        let segment = self.segments.get(self.segment_number(offset))?;
+        let SegmentSummary { head, next_offset, last_index, .. } = segment.shape;
+        Some(SegmentBounds {
+            id: segment.files.id,
+            base_offset: head.base_offset,
+            next_offset,
+            indexes: head.first_index..=last_index,
+            compacted_to: head.compacted_to,
+        })
+    }
+
+    /// Returns the segment to which a file belongs.
+    #[must_use]
+    pub fn segment_of_file(&self, path: &Path) -> Option<SegmentBounds> {
+        let name = path.file_name().filter(|_| path.parent() == Some(&self.dir))?;
+        let (base_offset, _) = parse_name(name.to_str()?)?;
+        self.segment_bounds(base_offset).filter(|bounds| bounds.base_offset == base_offset)
+    }
+
+    /// Starts to rebuild the closed segment that holds an offset. It must be older than the segment to which the
+    /// WAL's durable checkpoint refers. `is_compacted` permits batches that another replica has compacted.
+    #[must_use]
+    pub fn rebuild(&self, offset: KafkaOffset, is_compacted: bool) -> Option<SegmentRebuild> {
+        let old = self.view(self.segment_number(offset)).filter(|view| !view.active)?;
+        let version = if is_compacted { COMPACTED } else { old.shape.head.version };
+        let head = RaftFileHeader { version, ..old.shape.head };
+        let new = Replacement {
+            files: SegmentFiles::compacted(old.cache.new_id(), &self.dir, head.base_offset),
+            shape: SegmentSummary::empty(head),
+            others: Vec::new(),
+            terms: Vec::new(),
+            replaced: vec![old.files.id],
+        };
+        Some(SegmentRebuild {
+            old,
+            limits: self.limits,
+            new,
+            held: Vec::new(),
+            next_index: head.first_index,
+            next_offset: head.base_offset,
+        })
+    }
+}
+
+/// A segment that is being written anew.
+pub struct SegmentRebuild {
+    old: SegmentView,
+    limits: FileLimits,
+    new: Replacement,
+    /// See [`Plan::held`].
+    held: Vec<LogEntry>,
+    next_index: RaftIndex,
+    next_offset: KafkaOffset,
+}
+
+impl fmt::Debug for SegmentRebuild {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SegmentRebuild({:?}, at {})", self.new, self.next_index)
+    }
+}
+
+impl SegmentRebuild {
+    /// Returns the index of the next entry that is needed, or `None` if the segment is complete.
+    #[must_use]
+    pub fn next_index(&self) -> Option<RaftIndex> {
+        Some(self.next_index).filter(|index| *index <= self.old.shape.last_index)
+    }
+
+    /// Returns the new segment.
+    ///
+    /// # Panics
+    /// If it is not complete.
+    #[must_use]
+    pub fn finish(self) -> Box<Replacement> {
+        assert_eq!(self.next_index(), None, "only a complete segment replaces another");
+        Box::new(self.new)
+    }
+
+    /// Returns a job that removes the unfinished files.
+    #[must_use]
+    pub fn abandon(self) -> FileJob {
+        FileJob(Work::Discard(Discard { cache: self.old.cache, files: self.new.files }))
+    }
+
+    /// Appends the entries from [`Self::next_index`] on, up to the first one that does not fit. Each item is a
+    /// batch, or is empty if its source has no batch at that index. Blocks.
+    ///
+    /// # Errors
+    /// If writing fails. The rebuild must then be abandoned.
+    pub fn write(&mut self, disk: &dyn Disk, batches: Vec<Bytes>) -> Result<(), FilesError> {
+        let (cache, head, first) = (Arc::clone(&self.old.cache), self.new.shape.head, self.next_index);
+        let mut plan = Plan::of_one_segment(
+            &cache,
+            &self.new.files.dir,
+            head.group,
+            self.limits,
+            self.old.shape.appended_ms,
+        );
+        match first == head.first_index {
+            true => plan.begin(Arc::clone(&self.new.files), head),
+            false => plan.resume(&self.new.files, self.new.shape),
+        }
+        plan.held = std::mem::take(&mut self.held);
+        for batch in batches {
+            let Some(entry) = self.entry_of(batch) else { break };
+            (self.next_index, self.next_offset) = (entry.index.next(), entry.next_offset());
+            plan.add(&entry, &mut |_| None);
+        }
+        if self.next_index().is_none() {
+            plan.seal();
+        }
+        self.held = std::mem::take(&mut plan.held);
+        if self.next_index == first {
+            return Ok(());
+        }
+        plan.job(None, true).run(disk)?;
+        let planned = plan.segments.pop().expect("the segment that is written");
+        self.new.shape = planned.shape;
+        self.new.others.extend(planned.new_others);
+        self.new.terms.extend(planned.new_terms);
+        // Sync after each step, so that no WAL sync has to wait for a large flush.
+        let synced = cache.syncer(disk, &self.new.files, Part::Log).and_then(|file| file.fdatasync());
+        synced.map_err(|error| fatal(&self.new.files.path(Part::Log), "fdatasync", error))
+    }
+
+    /// Returns the next entry, or `None` if `data` contradicts what this replica knows about it.
+    fn entry_of(&self, mut data: Bytes) -> Option<LogEntry> {
+        let (index, start, old) = (self.next_index()?, self.next_offset, &self.old);
+        let other = old
+            .others
+            .get(old.others.partition_point(|other| other.entry.index < index))
+            .map(|other| &other.entry);
+        if let Some(entry) = other.filter(|entry| entry.index == index) {
+            return Some(entry.clone()).filter(|entry| entry.base_offset >= start);
+        }
+        // The run of batches ends where the next non-batch entry, or the segment, does.
+        let (end_index, end) = other.map_or((old.shape.last_index.next(), old.shape.next_offset), |entry| {
+            (entry.index, entry.base_offset)
+        });
+        let (is_last, may_skip) = (index.next() == end_index, self.new.shape.head.version >= COMPACTED);
+        let term = old.term_where(|run| run.first_index <= index);
+        if data.is_empty() {
+            // The source has compacted the batch away. Its empty batch may lie beyond this run.
+            if !may_skip || !is_last || start >= end {
+                return may_skip.then_some(LogEntry {
+                    index,
+                    term,
+                    kind: EntryKind::Empty,
+                    base_offset: start,
+                    data,
+                });
+            }
+            data = removed::in_place_of(start, end, term.leader_epoch());
+        }
+        let info =
+            peek(&data).ok().filter(|info| info.size_bytes == data.len() && check_crc(&data).is_ok())?;
+        let mut base_offset = info.base_offset;
+        if info.is_without_records() && base_offset < start && start < info.next_offset() {
+            (data, base_offset) = (removed::beginning_at(&data, start), start);
+        }
+        let fits = info.leader_epoch.term() == Some(term)
+            && (base_offset == start || may_skip && base_offset > start)
+            && info.next_offset() <= end
+            && (index < old.shape.last_index || info.next_offset() == end);
+        fits.then_some(LogEntry { index, term, kind: EntryKind::Batch, base_offset, data })
+    }
+}

@@ -1,0 +1,95 @@
+//! Verifies a segment as it is on the disk, for the scrubber. Runs on a helper thread.
+//!
+//! Invariant: the files are opened by name and read past the page cache, because an open handle would hide a
+//! removed file, and a cached page a bad sector.
+
+use bytes::Bytes;
+
+use super::PartitionLog;
+use super::error::FilesError;
+use super::jobs::{FileJob, Work};
+use super::names::{Part, REPLACING};
+use super::raft_log_file::{RAFT_FILE_BYTES_MAX, RaftFile};
+use super::read::{READ_BYTES_MAX, ReadBatches, SegmentView};
+use super::read_past::Loaded;
+use super::view::LogView;
+use crate::disk::{self, AlignedBuffer, BLOCK_BYTES, Disk, OpenMode};
+use crate::types::KafkaOffset;
+
+impl PartitionLog {
+    /// Returns a job that verifies about `max_bytes` of batches from an offset on, or `None` at the end of the
+    /// files. Its result is that of a read.
+    #[must_use]
+    pub fn verify(&self, from: KafkaOffset, max_bytes: usize) -> Option<FileJob> {
+        let view = self.view(self.segment_number(from)).filter(|view| view.shape.log_bytes > 0)?;
+        Some(FileJob(Work::Verify { view, from, max_bytes: max_bytes.min(READ_BYTES_MAX) }))
+    }
+}
+
+impl SegmentView {
+    pub(super) fn verify(
+        &self,
+        disk: &dyn Disk,
+        from: KafkaOffset,
+        max_bytes: usize,
+    ) -> Result<ReadBatches, FilesError> {
+        let result = self.read_from_disk(disk, from, max_bytes).and_then(|read| {
+            if read.left_bytes == 0 && !self.active {
+                self.verify_raft_file(disk)?;
+            }
+            Ok(read)
+        });
+        match self.files.is_dropped() {
+            // The names may belong to the segment's replacement by now.
+            true => Err(FilesError::Gone { path: self.files.path(Part::Log) }),
+            false => result,
+        }
+    }
+
+    fn read_from_disk(
+        &self,
+        disk: &dyn Disk,
+        from: KafkaOffset,
+        max_bytes: usize,
+    ) -> Result<ReadBatches, FilesError> {
+        let path = self.files.path(Part::Log);
+        let failed = |error| self.read_error(&path, error);
+        let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
+        let len = file.len().map_err(failed)?;
+        if len < self.shape.log_bytes {
+            return Err(FilesError::damaged(
+                &path,
+                len,
+                format!("the file ends here, but {} bytes were written", self.shape.log_bytes),
+            ));
+        }
+        let cursor = self.seek(disk, |entry| entry.offset <= from)?;
+        let start = cursor.position - cursor.position % BLOCK_BYTES as u64;
+        let wanted = (self.shape.log_bytes - start).min((max_bytes + 2 * BLOCK_BYTES) as u64) as usize;
+        let mut buffer = AlignedBuffer::new(wanted.next_multiple_of(BLOCK_BYTES)).map_err(failed)?;
+        let count = file.read_past_cache_at(buffer.as_mut_bytes(), start).map_err(failed)?.min(wanted);
+        let map = file.map(self.shape.log_bytes as usize).map_err(failed)?;
+        let mut log = LogView::new(self.cache.watch(map), path.clone(), self.shape.log_bytes);
+        log.set_loaded(Loaded {
+            range: start..start + count as u64,
+            bytes: Bytes::copy_from_slice(&buffer.as_bytes()[..count]),
+        });
+        self.read_at(log, cursor, from..KafkaOffset(i64::MAX), max_bytes, true)
+    }
+
+    fn verify_raft_file(&self, disk: &dyn Disk) -> Result<(), FilesError> {
+        let path = self.files.path(Part::Raft);
+        // ORDER: until a replacement is finalized, this name still belongs to the segment that it has replaced.
+        let swap = path.with_extension(format!("{}{REPLACING}", Part::Raft.extension()));
+        if disk.exists(&swap).map_err(|error| FilesError::read(&swap, error))? {
+            return Ok(());
+        }
+        let bytes = disk::read_file(disk, &path, RAFT_FILE_BYTES_MAX)
+            .map_err(|error| self.read_error(&path, error))?;
+        let good_bytes = RaftFile::decode(&path, bytes, |_| true).map_or(0, |file| file.good_bytes);
+        match good_bytes < self.shape.raft_bytes {
+            true => Err(FilesError::damaged(&path, good_bytes, "a record is missing or does not verify")),
+            false => Ok(()),
+        }
+    }
+}
