@@ -25,9 +25,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 #[ignore = "needs Java and Python: run tests/run-ignored"]
 fn standard_clients_see_all_brokers_and_create_topics() {
     let _machine = lock::alone();
-    // The nodes saturate the machine, so each gets CPU time in proportion to its threads. A node with fewer
-    // shards would have the same work, and would fall ever further behind.
-    let mut cluster = Cluster::start_with("report-004", Options::default().shards(&[2, 2, 2]));
+    let mut cluster = Cluster::start("report-004");
     create_topics_of_all_versions(&cluster);
     for id in cluster.ids() {
         if Toolchain::Java.ready() {

@@ -90,7 +90,9 @@ impl Driver {
         group.note_lost(lost);
         let leads = group.node.raft.state == StateRole::Leader;
         self.mark_dirty(slot);
-        if leads || lost.has_led {
+        if leads {
+            self.set_straggler(slot, peer, false);
+        } else if lost.has_led {
             self.wake(slot);
         }
         if lost.has_led {
@@ -105,10 +107,9 @@ impl Driver {
         // Keep any scheduled election, because the peer may have restarted and lost its leadership.
         let group = self.at(slot);
         group.lost.retain(|lost| lost.peer != peer);
-        // The peer may lack entries, or may have restarted and not know the leader. If this replica leads,
-        // wake it so that it contacts the peer.
+        // The peer may lack entries, or may have restarted and not know the leader.
         if group.node.raft.state == StateRole::Leader {
-            self.wake(slot);
+            self.set_straggler(slot, peer, true);
         }
     }
 

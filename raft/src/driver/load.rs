@@ -139,6 +139,7 @@ impl Driver {
             self.dirty.retain(|dirty| *dirty != slot);
         }
         self.awake.remove(&slot);
+        self.stragglers.slots.remove(&slot);
         self.fresh.remove(&slot);
         self.gate.forget(slot);
         self.free_slots.push(slot);

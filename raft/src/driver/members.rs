@@ -67,15 +67,24 @@ impl Driver {
             return Vec::new();
         }
         let trackers = group.node.raft.prs();
+        let timeout_ms = self.config.election_ticks as u64 * self.config.tick_ms;
         let mut members: Vec<MemberProgress> = trackers
             .iter()
             .map(|(id, progress)| MemberProgress {
                 peer: PeerId(*id),
                 is_voter: trackers.conf().voters().contains(*id),
                 matched: RaftIndex(progress.matched),
-                is_recently_active: *id == group.peer.0
-                    || progress.recent_active
-                    || group.is_resting() && !group.is_lost(PeerId(*id)),
+                is_recently_active: match group.stragglers.contains(&PeerId(*id)) {
+                    true => group
+                        .heard
+                        .iter()
+                        .any(|(peer, at_ms)| peer.0 == *id && self.now_ms <= at_ms + timeout_ms),
+                    false => {
+                        *id == group.peer.0
+                            || progress.recent_active
+                            || group.is_resting() && !group.is_lost(PeerId(*id))
+                    }
+                },
             })
             .collect();
         members.sort_unstable_by_key(|member| member.peer);

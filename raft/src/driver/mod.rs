@@ -47,6 +47,7 @@ mod propose;
 mod ready;
 mod rest;
 mod step;
+mod stragglers;
 mod tick;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -133,6 +134,7 @@ pub struct Driver {
     awake: BTreeSet<usize>,
     /// Groups that have woken since the last call to `tick`. They get no ticks for the time before they woke.
     fresh: BTreeSet<usize>,
+    stragglers: stragglers::Stragglers,
     /// Groups in which a quorum has confirmed this replica's leadership after `ask_quorum`.
     contacts: Vec<RaftGroupId>,
     /// WAL writes that groups are waiting for, oldest first.
@@ -180,6 +182,7 @@ impl Driver {
             dirty: VecDeque::new(),
             awake: BTreeSet::new(),
             fresh: BTreeSet::new(),
+            stragglers: Default::default(),
             contacts: Vec::new(),
             awaited: VecDeque::new(),
             sendable_messages: Vec::new(),

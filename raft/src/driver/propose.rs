@@ -115,7 +115,9 @@ impl Driver {
     pub fn transfer_leader(&mut self, group: RaftGroupId, to: PeerId) -> bool {
         let Some(slot) = self.slot_of(group) else { return false };
         let group = self.at(slot);
-        if group.check_proposable(0).is_err() || to == group.peer {
+        // A leader whose disk hangs may never apply an entry of its term, and must still be able to resign.
+        let raft = &group.node.raft;
+        if raft.state != raft::StateRole::Leader || raft.lead_transferee.is_some() || to == group.peer {
             return false;
         }
         self.wake(slot);

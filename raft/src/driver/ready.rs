@@ -332,7 +332,12 @@ fn route_messages(
     }
     if let Some(last) = group.unpersisted.back_mut() {
         last.number = number;
-        last.held.extend(held);
+        for message in held {
+            // Messages that are repeated anyway must not pile up while the disk hangs.
+            let fields = |of: &Message| (of.get_msg_type(), of.to, of.index, of.reject);
+            last.held.retain(|older| !older.entries.is_empty() || fields(older) != fields(&message));
+            last.held.push(message);
+        }
         return None;
     }
     assert!(

@@ -5,19 +5,18 @@
 //!
 //! ```text
 //!   leader                                                follower
-//!   all followers have the whole log, and
+//!   a quorum has the whole log, and
 //!   all entries are applied
 //!     ── heartbeat: offer to quiesce, round r, commit c ──▶  if its log ends at c and is durable
 //!     ◀── response: quiescent, round r ─────────────────────  and applied, it becomes quiescent
-//!   once all reachable members are quiescent and
-//!   form a quorum, the leader becomes quiescent
+//!   once a quorum is quiescent, so is the leader
 //! ```
 //!
 //! The offer and its acceptance use heartbeat fields that raft-rs does not read: `reject` as the flag, and
 //! `index` for the round. While a group is quiescent, it relies on the peer connections instead of heartbeats
-//! to detect failures. The group wakes when a peer connection fails ([`Driver::peer_lost`]) or recovers. It
-//! also wakes on a proposal, a leadership transfer or a requested election, and on any message except those
-//! mentioned below.
+//! to detect failures. A follower wakes when the connection to or from its leader fails. A leader wakes when its
+//! quiescent members are no longer a quorum, and on a proposal or a leadership transfer. It keeps sending
+//! heartbeats to the other reachable members (`stragglers.rs`).
 //!
 //! Quiescence cannot stall a group in any of these cases:
 //! - *An offer or acceptance is lost.* The leader repeats the offer with each heartbeat until all members
@@ -29,20 +28,20 @@
 //! - *An acceptance arrives late.* The leader ignores acceptances of other rounds than the current one.
 //!   Within one round the leader sends nothing that wakes a follower.
 //! - *A follower's log differs* (it has entries of an old term, or unapplied commits or configuration
-//!   changes). The follower does not accept the offer, and the leader stays awake.
+//!   changes). The follower does not accept the offer, and becomes a straggler.
 //! - *A quiescent leader is deposed.* Only a quorum can do that, and each member of that quorum must first
 //!   have lost its connection to the old leader. The new leader keeps sending messages to the old leader
 //!   until the old leader responds. Until then the old leader is harmless. Its proposals cannot commit, and
 //!   it delays every client response that requires recent contact with a quorum
 //!   ([`Driver::has_quorum_contact`]). Quiescence does not count as contact.
-//! - *A node restarts.* Its peer connections fail and recover. Both events wake the leader, which then sends
-//!   heartbeats. If the restarted follower requests pre-votes first, that request wakes the leader. Quiescent
+//! - *A node restarts.* Its peer connections fail and recover. That makes its replicas stragglers, as does any
+//!   message from them that is not an acceptance. Quiescent
 //!   followers that know a leader neither grant the pre-votes nor wake.
 //! - *A leader steps down before all members have accepted its offer.* This happens if its process was
 //!   paused, but too briefly for its peer connections to time out. The former leader soon requests votes,
 //!   which wakes its quiescent followers.
-//! - *A member is unreachable.* The others may become quiescent without it if they form a quorum. The leader
-//!   wakes when the connection recovers.
+//! - *A member is unreachable.* The others may become quiescent without it if they form a quorum. It becomes
+//!   a straggler when the connection recovers.
 //! - *A replica is no longer a member.* Its messages do not wake the group.
 
 use bytes::Bytes;
@@ -91,13 +90,14 @@ impl Driver {
     /// Returns whether the group is quiescent or has no other member. Such a group costs no CPU time.
     #[must_use]
     pub fn is_resting(&self, group: RaftGroupId) -> bool {
-        self.slot_of(group).is_some_and(|slot| !self.awake.contains(&slot))
+        self.slot_of(group)
+            .is_some_and(|slot| !self.awake.contains(&slot) && !self.stragglers.slots.contains(&slot))
     }
 
     /// Returns the number of groups that are quiescent or have no other member.
     #[must_use]
     pub fn resting_count(&self) -> usize {
-        self.by_id.len() - self.awake.len()
+        self.by_id.len() - self.awake.len() - self.stragglers.slots.len()
     }
 
     /// Returns whether this replica leads and a quorum has responded to it within the last election timeout.
@@ -152,12 +152,14 @@ impl Driver {
         let group = self.at(slot);
         let was_resting = group.is_resting();
         group.rest = Rest::AWAKE;
+        group.stragglers.clear();
         if !was_resting {
             return;
         }
         // The quiescent group relied on its peer connections and expected no messages from the leader or the
         // quorum. That time must not count towards the election timeout, so restart the timer.
         group.node.raft.election_elapsed = 0;
+        self.stragglers.slots.remove(&slot);
         self.counters.wakes += 1;
         self.update_awake(slot);
     }
@@ -213,13 +215,20 @@ impl Driver {
         if let Some(round) = answer
             && before.term == group.node.raft.term
         {
-            if group.note_quiescent(before.from, round) {
+            if round != u64::from(group.quiesce_round) || !group.has_whole_log(before.from.0) {
+                return;
+            }
+            if group.stragglers.contains(&before.from) {
+                self.stragglers.caught_up += 1;
+                self.set_straggler(slot, before.from, false);
+            } else if let Some(others) = group.note_quiescent(before.from) {
                 self.rest(slot);
+                others.into_iter().for_each(|peer| self.set_straggler(slot, peer, true));
             }
             return;
         }
         if group.is_resting() {
-            self.wake(slot);
+            self.set_straggler(slot, before.from, true);
         }
     }
 

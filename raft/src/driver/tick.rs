@@ -47,6 +47,7 @@ impl Driver {
             for slot in awake {
                 self.tick_group(slot, due);
             }
+            self.contact_stragglers(due);
         }
         self.hold_elections();
     }
@@ -126,8 +127,10 @@ impl Driver {
     #[must_use]
     pub fn next_wake_ms(&self) -> Option<u64> {
         let election = self.elections.first().map(|(due_ms, _)| *due_ms);
-        let tick =
-            self.last_tick_ms.filter(|_| !self.awake.is_empty()).map(|last| last + self.config.tick_ms);
+        let tick = self
+            .last_tick_ms
+            .filter(|_| !self.awake.is_empty() || !self.stragglers.slots.is_empty())
+            .map(|last| last + self.config.tick_ms);
         [election, tick, self.gate.due_ms()].into_iter().flatten().min()
     }
 }

@@ -99,6 +99,8 @@ pub(crate) struct Group {
     pub counted: Counted,
     /// Quiescence state.
     pub rest: rest::Rest,
+    /// On a quiescent leader: the reachable members that are not quiescent.
+    pub stragglers: Vec<PeerId>,
     /// On the leader: the round number of the latest offer to quiesce. On a quiescent follower: the round
     /// number of the offer that it accepted.
     pub quiesce_round: u32,
@@ -164,6 +166,7 @@ impl Group {
             members_settled_at: None,
             counted: Counted::default(),
             rest: rest::Rest::AWAKE,
+            stragglers: Vec::new(),
             quiesce_round: 0,
             heard: Vec::new(),
             is_asking: None,

@@ -43,11 +43,9 @@ impl Group {
         }
     }
 
-    /// Returns whether this replica is a leader with no pending work, either locally or for any reachable
-    /// member.
+    /// Returns whether this replica is a leader with no pending work, either locally or for its quorum.
     pub(crate) fn is_quiet_leader(&self) -> bool {
         let raft = &self.node.raft;
-        let last = raft.raft_log.last_index();
         let is_quiet = raft.state == StateRole::Leader
             && raft.apply_to_current_term()
             && raft.lead_transferee.is_none()
@@ -55,10 +53,32 @@ impl Group {
             && !raft.has_pending_conf()
             && self.is_settled();
         is_quiet
-            && raft.prs().iter().all(|(id, progress)| {
-                let is_matched = progress.matched == last && progress.state != ProgressState::Snapshot;
-                *id == self.peer.0 || is_matched || self.is_lost(PeerId(*id))
-            })
+            && self.is_quorum(|id| self.has_whole_log(id))
+            && raft
+                .prs()
+                .iter()
+                .all(|(id, progress)| progress.state != ProgressState::Snapshot || self.is_lost(PeerId(*id)))
+    }
+
+    /// Returns whether this leader knows that a member has its whole log.
+    pub(crate) fn has_whole_log(&self, id: u64) -> bool {
+        let raft = &self.node.raft;
+        id == self.peer.0
+            || raft.prs().get(id).is_some_and(|progress| progress.matched == raft.raft_log.last_index())
+    }
+
+    /// Sends each straggler the heartbeat that a tick would send to all members.
+    pub(crate) fn send_to_stragglers(&mut self) {
+        let raft = &mut self.node.raft;
+        for peer in &self.stragglers {
+            let Some(progress) = raft.prs().get(peer.0) else { continue };
+            let matched = progress.matched;
+            let mut heartbeat = Message::default();
+            heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+            (heartbeat.from, heartbeat.to, heartbeat.term) = (raft.id, peer.0, raft.term);
+            heartbeat.commit = matched.min(raft.raft_log.committed);
+            raft.msgs.push(heartbeat);
+        }
     }
 
     /// Returns whether this follower is idle and has its leader's whole log. `commit` is the commit index in
@@ -91,24 +111,18 @@ impl Group {
             && !has_hold
     }
 
-    /// Records that a follower has become quiescent. Returns whether the leader may become quiescent too,
-    /// which requires that all reachable members are quiescent and form a quorum.
-    pub(crate) fn note_quiescent(&mut self, peer: PeerId, round: u64) -> bool {
-        if round != u64::from(self.quiesce_round) {
-            return false;
-        }
-        let Rest::Offering { rested } = &mut self.rest else { return false };
+    /// Records that a follower has become quiescent. If the leader may now become quiescent too, returns the members
+    /// that have not accepted its offer.
+    pub(crate) fn note_quiescent(&mut self, peer: PeerId) -> Option<Vec<PeerId>> {
+        let Rest::Offering { rested } = &mut self.rest else { return None };
         if !rested.contains(&peer) {
             rested.push(peer);
         }
-        self.is_offer_accepted() && self.is_quiet_leader()
-    }
-
-    fn is_offer_accepted(&self) -> bool {
-        let Rest::Offering { rested } = &self.rest else { return false };
-        let mut members = self.node.raft.prs().iter().map(|(id, _)| PeerId(*id));
-        let rests = |id: u64| id == self.peer.0 || rested.contains(&PeerId(id));
-        members.all(|member| rests(member.0) || self.is_lost(member)) && self.is_quorum(rests)
+        let members = self.node.raft.prs().iter().map(|(id, _)| PeerId(*id));
+        let mut others: Vec<PeerId> =
+            members.filter(|member| *member != self.peer && !rested.contains(member)).collect();
+        others.sort_unstable();
+        (self.is_quorum(|id| !others.contains(&PeerId(id))) && self.is_quiet_leader()).then_some(others)
     }
 
     /// Returns whether the voters for which `holds` is true form a quorum, in both halves of a joint
@@ -135,7 +149,9 @@ impl Group {
             message.context = asking.context();
         }
         let is_marked = match message.get_msg_type() {
-            MessageType::MsgHeartbeat => matches!(self.rest, Rest::Offering { .. }),
+            MessageType::MsgHeartbeat => {
+                !matches!(self.rest, Rest::Awake { .. }) && self.has_whole_log(message.to)
+            }
             MessageType::MsgHeartbeatResponse => {
                 self.is_resting() && self.node.raft.state != StateRole::Leader
             }

@@ -36,7 +36,7 @@ fn a_follower_acknowledges_only_what_is_durable() {
     assert!(sent(&mut replica).is_empty(), "entry 3 is still not durable");
     let turn = replica.sink.complete().unwrap();
     replica.driver.on_durable(turn);
-    assert_eq!(sent(&mut replica), [MessageType::MsgAppendResponse; 2]);
+    assert_eq!(sent(&mut replica), [MessageType::MsgAppendResponse], "equal responses are sent once");
 }
 
 /// If heartbeat responses waited for entries to be durable, a disk that stalls for an election timeout would

@@ -94,13 +94,19 @@ fn responses_to_an_earlier_offer_are_ignored() {
 }
 
 #[test]
-fn leader_with_a_lagging_follower_does_not_become_quiescent() {
+fn a_lagging_follower_gets_no_offer_to_quiesce() {
     let mut replica = Replica::leader();
     replica.driver.tick(0);
     for now_ms in (30..1500).step_by(30) {
         replica.driver.tick(now_ms);
         replica.run();
-        assert!(replica.out.heartbeats.drain(..).all(|outgoing| !outgoing.message.reject));
+        assert!(
+            replica
+                .out
+                .heartbeats
+                .drain(..)
+                .all(|outgoing| outgoing.message.to != 3 || !outgoing.message.reject)
+        );
         for from in [2, 3] {
             replica.step(answer(MessageType::MsgHeartbeatResponse, from)).unwrap();
         }
@@ -112,12 +118,18 @@ fn quiescence_needs_a_quorum_but_not_unreachable_followers() {
     let mut now_ms = 0;
     let mut replica = resting_leader(&mut now_ms);
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
-    assert!(!replica.driver.is_resting(GROUP), "losing a peer wakes the leader");
-    let round = offer(&mut replica, &mut now_ms);
-    replica.step(rests(2, round)).unwrap();
-    assert!(replica.driver.is_resting(GROUP));
+    assert!(replica.driver.is_resting(GROUP), "the other two are a quorum");
     replica.driver.peer_found(GROUP, PeerId(3));
-    assert!(!replica.driver.is_resting(GROUP), "a reconnect wakes the leader");
+    replica.out.heartbeats.clear();
+    for _ in 0..4 {
+        now_ms += 30;
+        replica.driver.tick(now_ms);
+        replica.run();
+    }
+    let mut receivers: Vec<u64> =
+        replica.out.heartbeats.drain(..).map(|outgoing| outgoing.message.to).collect();
+    receivers.dedup();
+    assert_eq!(receivers, [3], "only the peer that has reconnected is contacted");
     replica.driver.peer_lost(GROUP, PeerId(3), 0, true);
     replica.driver.peer_lost(GROUP, PeerId(2), 0, true);
     let round = offer(&mut replica, &mut now_ms);
