@@ -29,6 +29,6 @@ ENV CHRONIK_DATA_DIR=/var/lib/chronik/data \
 VOLUME /var/lib/chronik
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s \
-    CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/9644 && printf 'GET /health/live HTTP/1.1\\r\\nHost: localhost\\r\\n\\r\\n' >&3 && head -1 <&3 | grep -q ' 200 '"]
+    CMD ["chronik-server", "ping"]
 ENTRYPOINT ["chronik-server"]
 CMD ["start"]

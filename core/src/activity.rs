@@ -57,6 +57,7 @@ pub(crate) struct NodeActivity {
     pub(crate) replicas: usize,
     pub(crate) leaders: usize,
     pub(crate) log_bytes: u64,
+    pub(crate) conditions: chronik_core_health::Conditions,
     /// Number of replicas that have no leader or are corrupt.
     pub(crate) offline: usize,
     pub(crate) under_replicated: usize,

@@ -44,7 +44,7 @@ impl Cli {
 pub enum Command {
     /// Start this node.
     Start(Box<StartArgs>),
-    /// Create, list, describe, alter and delete topics.
+    /// Create, list, describe, alter, scrub and delete topics.
     Topic(TopicArgs),
     /// Produce one record per line of standard input or of a file.
     Produce(ProduceArgs),
@@ -74,6 +74,11 @@ pub enum Command {
     /// Inspect or repair the WAL and partition logs of a stopped node.
     #[command(subcommand)]
     Log(LogCommand),
+    /// Check that the node on this machine accepts Kafka connections.
+    ///
+    /// For the health check of a container; needs no credentials. If several nodes run here, the port in
+    /// CHRONIK_ADMIN selects one. Exit status: 0 if the node accepts connections, otherwise 1.
+    Ping,
     /// Print the version, the commit and the format levels that this build reads.
     Version,
 }

@@ -40,7 +40,7 @@
 //! 2. [`node`]: startup, recovery, shutdown.
 //! 3. `web`: the web console.
 //! 4. `handlers`: Kafka's APIs, run on the connection's shard; every decoded request passes through
-//!    `dispatch.rs`. `admin`: the HTTP endpoint for metrics and health.
+//!    `dispatch.rs`. `admin`: the HTTP endpoint for metrics and health. Both report the node's `conditions`.
 //! 5. [`security`]: authentication and authorization. `mirror`: the threads that copy topics from other clusters.
 //!    `http`: the server behind `web` and `admin`. `activity`: the samples behind the console's charts.
 //!    `client_metrics`: the metrics that clients push.
@@ -70,6 +70,7 @@ pub mod admin;
 pub mod cli;
 pub(crate) mod client_metrics;
 pub mod cluster_command;
+pub(crate) mod conditions;
 pub mod config_command;
 #[allow(missing_docs)]
 mod former;

@@ -11,6 +11,7 @@ const LAYERS: &[&[&str]] = &[
     &["node", "store_command", "mirror_command", "config_command"],
     &["web"],
     &["handlers", "admin"],
+    &["conditions"],
     &["security", "mirror", "http", "activity", "client_metrics"],
     &["runtime"],
     // Re-exported crates, which cannot import this one.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use chronik_tests::number;
-use chronik_tests::sim::{Caching, Incident, Pairs, Report, RunPlan, run};
+use chronik_tests::sim::{Caching, Incident, LastingFault, Pairs, Report, RunPlan, run};
 
 /// Time spent on fresh seeds for a single node.
 const FRESH: Duration = Duration::from_secs(20);
@@ -108,6 +108,35 @@ fn fresh_seeds_of_mistakes() {
         Incident::AbandonedHistory,
     ];
     fresh(FRESH / 2, |seed| RunPlan::with_mistake(seed, all[seed as usize % all.len()]));
+}
+
+/// Progress and health conditions while a fault lasts. Any 192 consecutive seeds have every set of firewall rules.
+#[test]
+fn fresh_seeds_of_lasting_faults() {
+    use LastingFault::*;
+    fresh(FRESH, |seed| {
+        let corruption = if seed % 24 < 12 { Corruption } else { CrashDuringRepair };
+        let others =
+            [HungDisk, HungDataDisk, AllDisksHung, SlowDisk, AllDisksSlow, FullDisk, Starved, corruption];
+        let firewall = Firewall(1 + ((seed / 12 * 4 + seed % 4) * 11 % 63) as u8);
+        RunPlan::with_lasting(seed, others.get(seed as usize % 12).copied().unwrap_or(firewall))
+    });
+}
+
+/// Bugs that stop clients although a healthy majority exists.
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn planted_bugs_of_lasting_faults_are_found() {
+    use chronik_tests::sim::{Bug, Planted};
+    for (bug, fault) in [
+        (Bug::ImpairedLeaderStays, LastingFault::HungDisk),
+        (Bug::ImpairedLeaderStays, LastingFault::Firewall(0b11)),
+        (Bug::IncomingLossIgnored, LastingFault::Firewall(0b101)),
+        (Bug::CorruptionNotReported, LastingFault::Corruption),
+    ] {
+        find_planted(Planted::Within(bug), 0, |seed| RunPlan::with_lasting(seed, fault));
+    }
 }
 
 /// Write caching, with kills and power cuts just after early acknowledgements.
@@ -324,11 +353,11 @@ fn planted_bugs_of_transactions_are_found() {
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
-        (Bug::MarkerNotAwaited, 3, 169),
-        (Bug::StableOffsetAhead, 3, 14),
+        (Bug::MarkerNotAwaited, 3, 213),
+        (Bug::StableOffsetAhead, 3, 18),
         (Bug::ZombieAdmitted, 3, 0),
         (Bug::AbortedOffsetsCount, 1, 2),
-        (Bug::OpenCompacted, 1, 154),
+        (Bug::OpenCompacted, 1, 218),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -355,8 +384,8 @@ fn planted_bugs_of_producer_state_are_found() {
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
-        (Bug::AbortedForgotten, 3, 15),
-        (Bug::CatchUpStateLost, 3, 10),
+        (Bug::AbortedForgotten, 3, 16),
+        (Bug::CatchUpStateLost, 3, 13),
         (Bug::ProducersEvicted, 1, 0),
         (Bug::ProducerStateCut, 1, 1),
         (Bug::VerifiedByName, 1, 2),
@@ -421,14 +450,14 @@ fn planted_bugs_of_clusters_are_found() {
     // suite fast.
     let bugs = [
         (Planted::WipedVotes, 4_001),
-        (Planted::DurableBeforeWrite, 132),
+        (Planted::DurableBeforeWrite, 189),
         (Planted::Within(Bug::HardStateDropped), 2),
-        (Planted::Within(Bug::TruncationSkipped), 2),
+        (Planted::Within(Bug::TruncationSkipped), 3),
         (Planted::Within(Bug::ProducersForgotten), 0),
-        (Planted::Within(Bug::QuorumUnchecked), 371),
+        (Planted::Within(Bug::QuorumUnchecked), 412),
         (Planted::Within(Bug::WaiterByIndex), 9),
         (Planted::Within(Bug::TrimmedAlone), 7),
-        (Planted::Within(Bug::TombstoneRemovedEarly), 806),
+        (Planted::Within(Bug::TombstoneRemovedEarly), 851),
     ];
     let find = |(planted, first): (Planted, u64)| {
         // Wipe disks only for the bug that requires it. The other bugs are detected sooner without wipes.
@@ -450,7 +479,7 @@ fn planted_bugs_of_incidents_are_found() {
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
-        (Bug::DiskLowIgnored, Incident::FullDisks, 33),
+        (Bug::DiskLowIgnored, Incident::FullDisks, 37),
         (Bug::LogStartNotShared, Incident::FullDisks, 22),
         (Bug::OutdatedDataIgnored, Incident::Restore, 0),
     ];
@@ -493,9 +522,9 @@ fn planted_bugs_of_write_caching_are_found() {
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
     let bugs = [
-        (Bug::EarlyByMajority, 0),
+        (Bug::EarlyByMajority, 1),
         (Bug::CachedCountsAsMatched, 3),
-        (Bug::CachedInOldTerm, 217),
+        (Bug::CachedInOldTerm, 0),
         (Bug::EarlyAfterChange, 2),
         (Bug::AcknowledgedBeforeCached, 39),
         (Bug::CachedBehindGap, 79),
@@ -510,7 +539,11 @@ fn planted_bugs_of_write_caching_are_found() {
         // model tracks produced batches only in lossless runs.
         let caching =
             Some(if bug == Bug::LatestBehindAcknowledged { Caching::Lossless } else { Caching::Lossy });
-        find_planted(Planted::Within(bug), first, |seed| RunPlan { caching, ..RunPlan::with_outages(seed) });
+        find_planted(Planted::Within(bug), first, |seed| RunPlan {
+            caching,
+            forges_old_reports: bug == Bug::CachedInOldTerm,
+            ..RunPlan::with_outages(seed)
+        });
     };
     std::thread::scope(|scope| bugs.iter().for_each(|bug| drop(scope.spawn(|| find(*bug)))));
 }
@@ -523,7 +556,7 @@ fn planted_bugs_of_authorization_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug is listed with the seed to try first. That seed is known to have detected it, which keeps the
     // suite fast.
-    let bugs = [(Bug::RightsOutlived, 35), (Bug::RightsOutliveImage, 104)];
+    let bugs = [(Bug::RightsOutlived, 43), (Bug::RightsOutliveImage, 112)];
     let find = |(bug, first): (Bug, u64)| {
         let plan = |seed| RunPlan { wipes: false, bit_rot: false, ..RunPlan::fixed_cluster(seed, 3) };
         find_planted(Planted::Within(bug), first, |seed| RunPlan { rights: true, ..plan(seed) });
@@ -592,7 +625,7 @@ fn planted_bugs_of_tiered_storage_are_found() {
         (Bug::RestoreTrustsNewest, 1, 5),
         (Bug::OrphanAboveList, 1, 11),
         (Bug::UnreadableIsOrphan, 1, 3),
-        (Bug::BackupSweptEarly, 1, 78),
+        (Bug::BackupSweptEarly, 1, 129),
     ];
     let find = |(bug, nodes, first): (Bug, usize, u64)| {
         find_planted(Planted::Within(bug), first, |seed| {
@@ -651,7 +684,7 @@ fn planted_bugs_of_mirror_topics_are_found() {
 fn planted_bugs_of_dead_letter_topics_are_found() {
     use chronik_tests::sim::{Bug, Planted};
     // Each bug has the seed that is known to detect it.
-    for (bug, first) in [(Bug::DeadLetterEarly, 41), (Bug::DeadLetterNotRepeated, 9)] {
+    for (bug, first) in [(Bug::DeadLetterEarly, 92), (Bug::DeadLetterNotRepeated, 16)] {
         find_planted(Planted::Within(bug), first, |seed| RunPlan {
             groups: true,
             dead_letters: true,

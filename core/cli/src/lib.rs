@@ -12,5 +12,6 @@
 
 pub mod cluster_command;
 pub mod console;
+pub mod ping;
 pub mod security_command;
 pub mod store_view;

@@ -22,6 +22,7 @@ pub mod endpoint;
 pub use chronik_text::suggest;
 pub mod group;
 pub mod layers;
+pub mod scrub;
 pub mod server;
 pub mod size;
 pub mod tables;

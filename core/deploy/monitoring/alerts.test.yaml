@@ -707,3 +707,45 @@ tests:
         values: '0 0 500x70'
     alert_rule_test:
       - {alertname: ChronikMirrorLostRecords, eval_time: 63m, exp_alerts: []}
+
+  - name: ChronikCriticalCondition fires
+    interval: 1m
+    input_series:
+      - series: 'chronik_health_condition{job="chronik", instance="n1", condition="disk_stalled", level="critical"}'
+        values: '1x20'
+    alert_rule_test:
+      - alertname: ChronikCriticalCondition
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: chronik, condition: disk_stalled}
+            exp_annotations:
+              summary: chronik cluster chronik has the health condition disk_stalled.
+              runbook: core/docs/monitoring.md#chronikcriticalcondition
+  - name: ChronikCriticalCondition does not fire once the condition has ended
+    interval: 1m
+    input_series:
+      - series: 'chronik_health_condition{job="chronik", instance="n1", condition="disk_stalled", level="critical"}'
+        values: '1 0x20'
+    alert_rule_test:
+      - {alertname: ChronikCriticalCondition, eval_time: 12m, exp_alerts: []}
+
+  - name: ChronikDegradedCondition fires
+    interval: 1m
+    input_series:
+      - series: 'chronik_health_condition{job="chronik", instance="n1", condition="disk_slow", level="degraded"}'
+        values: '1x20'
+    alert_rule_test:
+      - alertname: ChronikDegradedCondition
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: chronik, condition: disk_slow}
+            exp_annotations:
+              summary: chronik cluster chronik has the health condition disk_slow.
+              runbook: core/docs/monitoring.md#chronikdegradedcondition
+  - name: ChronikDegradedCondition does not fire once the condition has ended
+    interval: 1m
+    input_series:
+      - series: 'chronik_health_condition{job="chronik", instance="n1", condition="disk_slow", level="degraded"}'
+        values: '1 0x20'
+    alert_rule_test:
+      - {alertname: ChronikDegradedCondition, eval_time: 12m, exp_alerts: []}

@@ -54,6 +54,22 @@ groups:
           summary: chronik cluster {{ $labels.job }} has {{ $value }} active controllers instead of one.
           runbook: core/docs/monitoring.md#chronikactivecontrollercount
 
+      - alert: ChronikCriticalCondition
+        expr: max by (job, condition) (chronik_health_condition{level="critical"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: chronik cluster {{ $labels.job }} has the health condition {{ $labels.condition }}.
+          runbook: core/docs/monitoring.md#chronikcriticalcondition
+
+      - alert: ChronikDegradedCondition
+        expr: max by (job, condition) (chronik_health_condition{level="degraded"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: chronik cluster {{ $labels.job }} has the health condition {{ $labels.condition }}.
+          runbook: core/docs/monitoring.md#chronikdegradedcondition
+
   - name: chronik-partitions
     rules:
       - alert: ChronikOfflinePartitions

@@ -25,6 +25,7 @@ use chronik_wal::shard_wal::ShardWal;
 use chronik_wal::types::{KafkaOffset, NodeId, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 
 use super::events::{Event, Job, JobId, JobOwner, Now, Outputs, ShardLimits, Timer};
+use super::fitness::ClusterFitness;
 use super::memory::MemoryUse;
 use super::message::{Call, LeaderEvent, LeaderHint, PeerMessage, PeerOut, ProduceOutcome, Reply};
 use super::open::Damaged;
@@ -71,6 +72,7 @@ pub(crate) struct ShardContext {
     pub(super) nodes_up: BTreeSet<NodeId>,
     /// The subset of `nodes_up` that runs an older chronik version ([`super::Event::OlderNode`]).
     pub(super) older_nodes: BTreeMap<NodeId, u16>,
+    pub(super) fitness: Arc<ClusterFitness>,
     pub(super) changed: Changed,
     pub(super) memory: MemoryUse,
     pub(super) space: DiskSpace,
@@ -120,7 +122,9 @@ impl ShardContext {
     /// Sends a message to the shard that owns the partition on `node`, which may be this node.
     pub(super) fn tell(&mut self, node: NodeId, message: PeerMessage) {
         match &message {
-            PeerMessage::Transaction { group, .. } | PeerMessage::Share { group, .. }
+            PeerMessage::Transaction { group, .. }
+            | PeerMessage::Share { group, .. }
+            | PeerMessage::Repair { group, .. }
                 if node == self.node =>
             {
                 let owner = shard_of(*group, self.shard_count);

@@ -22,6 +22,8 @@ use super::clients::{Opened, ValidateJob};
 use super::coordinators::MetadataWait;
 use super::message::{Call, LeaderEvent, PeerMessage, PeerOut, Reply, Request};
 use super::remote::TieringLimits;
+use super::storage::integrity_job::{IntegrityDone, IntegrityJob};
+use super::storage::scrub::Verification;
 use super::tiering::{BlockJob, ReadBlock};
 
 /// The time of an event, on two clocks. Timers use the monotonic clock. The wall clock is used only for
@@ -82,6 +84,17 @@ pub enum Event {
         /// Whether its process is known to be down, rather than just unresponsive.
         refused: bool,
     },
+    /// The connection from a shard of another node has closed.
+    IncomingDown {
+        /// The node.
+        node: NodeId,
+        /// Its shard that had opened the connection.
+        source: ShardId,
+        /// Its number of shards.
+        shard_count: u16,
+    },
+    /// News from another shard about the fitness of nodes to lead.
+    Fitness(crate::fitness::FitnessUpdate),
     /// Another node reports that this node was removed from the cluster (shard 0 only).
     Expelled {
         /// The reporting node.
@@ -121,6 +134,8 @@ pub enum Job {
     Block(BlockJob),
     /// Builds a batch for a dead-letter topic.
     Letters(LetterJob),
+    /// Works for a repair or for the scrubber.
+    Integrity(IntegrityJob),
 }
 
 impl Job {
@@ -132,6 +147,7 @@ impl Job {
             Self::Wal(_) => JobClass::Wal,
             Self::Cache(_) => JobClass::Write,
             Self::Block(_) => JobClass::Read,
+            Self::Integrity(_) => JobClass::Compaction,
             Self::Open(_) | Self::FreeSpace(_) | Self::Letters(_) => JobClass::Request,
         }
     }
@@ -146,6 +162,7 @@ impl Job {
             Self::Open(job) => JobDone::Opened(job.run()),
             Self::FreeSpace(directory) => JobDone::FreeSpace(disk.free_space(&directory).ok()),
             Self::Block(job) => JobDone::Block(job.run(disk)),
+            Self::Integrity(job) => JobDone::Integrity(job.run(disk)),
             Self::Letters(job) => JobDone::Letters(job.run()),
         }
     }
@@ -168,6 +185,21 @@ pub enum JobDone {
     Block(Result<ReadBlock, FilesError>),
     /// The batch for a dead-letter topic.
     Letters(Letters),
+    /// The result of work for a repair or for the scrubber.
+    Integrity(IntegrityDone),
+}
+
+impl JobDone {
+    /// Returns the error of a job that has read partition files.
+    pub(crate) fn read_error(&self) -> Option<&FilesError> {
+        match self {
+            Self::File(
+                FileDone::Read(Err(error)) | FileDone::Entries(Err(error)) | FileDone::FoundTime(Err(error)),
+            )
+            | Self::Block(Err(error)) => Some(error),
+            _ => None,
+        }
+    }
 }
 
 /// The actions that the runtime must execute for a shard. Drained after each step.
@@ -311,6 +343,12 @@ pub(crate) enum JobOwner {
     UploadLag(RaftGroupId),
     /// A read of the next block of a lost object.
     Scrub,
+    /// A read of the scrubber.
+    Verify(Box<Verification>),
+    /// A read for request `id` of a repair on `node`.
+    RepairSource { group: RaftGroupId, node: NodeId, id: u64 },
+    /// Other work for a repair or for the scrubber.
+    Integrity,
     /// Deletion of dropped segment files.
     Deleted,
     /// Removal of files that a replaced replica has left.
@@ -360,4 +398,6 @@ pub(crate) enum Timer {
     StoreRate,
     /// Run time-based cleanup: expired segments, expired producers, renamed files.
     Periodic,
+    /// The scrubber's rate allows its next read.
+    Scrub,
 }

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `clients/` | pending requests: produce, fetch, offsets |
 //! | `replication/` | Raft messages, membership, ISRs, leadership transfers |
+//! | `fitness/` | detecting disks and connections that make a node unfit to lead |
 //! | `storage/` | partition files, retention, WAL recycling |
 //! | `tiering/` | uploads to the object store, retention of tiered partitions, backups |
 //! | `coordinators/` | consumer groups and transactions on the partitions that this shard leads |
@@ -24,7 +25,7 @@
 //!
 //! `partition/` holds the state of one replica, between Raft and the partition's files. `remote/` reads from
 //! the object store. `open/` recovers a shard at startup. `message.rs` defines the messages between shards,
-//! and `report.rs` the reports for the admin endpoint.
+//! `report.rs` the reports for the admin endpoint, and `conditions.rs` the shard's health.
 //!
 //! # Invariants
 //! A partition changes only on the shard that owns it. No batch is acknowledged before the WAL write that
@@ -36,11 +37,13 @@
 mod caching;
 pub mod clients;
 mod commit_pacing;
+mod conditions;
 mod context;
 pub mod controller;
 pub(crate) mod coordinators;
 pub(crate) mod creation;
 mod events;
+mod fitness;
 #[allow(missing_docs)]
 mod former;
 pub(crate) mod memory;
@@ -110,6 +113,7 @@ pub struct Shard {
     creation: PartitionCreation,
     caching: Caching,
     pacing: CommitPacing,
+    fitness: fitness::Fitness,
     /// The controller, which runs the metadata quorum. Shard 0 only.
     controller: Option<ControllerHost>,
     /// Seed for member ids. Different at each startup.
@@ -130,13 +134,17 @@ impl Shard {
             Event::Request { call, request } => self.request(call, request),
             Event::TurnDurable(turn) => {
                 self.context.wal.turn_done(turn);
+                self.fitness.disk.write_done(now.mono_ms - self.pacing.written_at_ms);
                 self.pacing.write_done(now.mono_ms);
                 self.context.metrics.wal_writes_spaced.add(u64::from(self.pacing.interval_ms() > 0));
                 self.context.driver.on_durable(turn);
                 self.clients.turn_durable();
                 self.storage.turn_durable(&mut self.context, turn);
             }
-            Event::TurnRefused => self.context.wal.turn_refused(),
+            Event::TurnRefused => {
+                self.fitness.disk.is_write_refused = true;
+                self.context.wal.turn_refused();
+            }
             Event::JobDone(id, done) => self.job_done(id, done),
             Event::StoreDone(id, result) => match self.context.remote.finish(id, &result) {
                 Some(StoreOwner::Load(load)) => self.context.loaded(load, result),
@@ -164,6 +172,10 @@ impl Shard {
             }
             Event::NodeUp(node) => self.node_up(node),
             Event::NodeDown { node, refused } => self.node_down(node, refused),
+            Event::IncomingDown { node, source, shard_count } => {
+                self.replication.incoming_down(&mut self.context, node, source, shard_count)
+            }
+            Event::Fitness(update) => self.fitness.updated(&mut self.context, update),
             Event::Expelled { by } => {
                 self.on_controller(|controller, context| controller.expelled(context, by))
             }
@@ -241,6 +253,9 @@ impl Shard {
             Request::Activity => {
                 let reply = Reply::Activity(Box::new(self.totals()), self.busiest());
                 self.context.reply(call, reply);
+            }
+            Request::Scrub { group, from } => {
+                self.storage.scrub_requested(&mut self.context, call, group, from)
             }
             Request::Sizes => self.clients.sizes(&mut self.context, call),
             Request::Group { partition, request } => {
@@ -337,7 +352,12 @@ impl Shard {
 
     /// Handles a message from a shard of another node.
     fn peer_message(&mut self, from: NodeId, message: PeerMessage) {
+        self.fitness.heard(from);
         match message {
+            PeerMessage::Status(body) => self.fitness.status_received(&mut self.context, from, &body),
+            PeerMessage::Repair { group, body } => {
+                self.storage.repair_message(&mut self.context, from, group, body)
+            }
             PeerMessage::Raft { group, message } => self.raft_message(from, group, message),
             PeerMessage::Heartbeats(list) => {
                 for (group, message) in list {
@@ -392,6 +412,7 @@ impl Shard {
     /// Handles a node becoming reachable.
     fn node_up(&mut self, node: NodeId) {
         self.replication.node_up(&mut self.context, node);
+        self.fitness.connection_changed(&mut self.context, node);
         self.storage.tell_compacted_again();
         self.on_controller(|controller, context| controller.reachable_changed(context, node, true, false));
     }
@@ -399,12 +420,31 @@ impl Shard {
     /// Handles a node becoming unreachable. `refused` means that its process is known to be down.
     fn node_down(&mut self, node: NodeId, refused: bool) {
         self.replication.node_down(&mut self.context, node, refused);
+        self.fitness.connection_changed(&mut self.context, node);
         self.on_controller(|controller, context| controller.reachable_changed(context, node, false, refused));
     }
 
     fn job_done(&mut self, id: JobId, done: JobDone) {
         let Some(owner) = self.context.jobs.remove(&id) else { return };
+        let corrupt = done.read_error().and_then(|error| self.storage.read_failed(&self.context, id, error));
+        // Leadership moves only for a reader that is waiting, because the repair itself does not need that.
+        if let Some(group) =
+            corrupt.filter(|_| !matches!(owner, JobOwner::Verify(_) | JobOwner::RepairSource { .. }))
+        {
+            self.replication.leave_corrupt(&mut self.context, group, |node| {
+                self.storage.repairs.may_be_intact(group, node)
+            });
+        }
         match (owner, done) {
+            (JobOwner::Verify(run), JobDone::File(done)) => {
+                self.storage.verified(&mut self.context, run, done)
+            }
+            (JobOwner::RepairSource { group, node, id }, JobDone::File(done)) => {
+                self.storage.repair_source_read(&mut self.context, node, group, id, done)
+            }
+            (JobOwner::Integrity, JobDone::Integrity(done)) => {
+                self.storage.integrity_job_done(&mut self.context, done)
+            }
             (JobOwner::Wal, JobDone::Wal(done)) => self.wal_job_done(done),
             (JobOwner::Wal, JobDone::Cache(file)) => self.cache_file_created(file),
             (JobOwner::Space, JobDone::FreeSpace(free_bytes)) => self.context.space_measured(free_bytes),

@@ -101,6 +101,15 @@ pub enum PeerMessage {
         /// The request or the response.
         message: ShareMessage,
     },
+    /// The sender's fitness to lead (shard 0 to shard 0).
+    Status(Bytes),
+    /// A request or a response of the repair of a corrupt segment.
+    Repair {
+        /// The partition's Raft group.
+        group: RaftGroupId,
+        /// The encoded message.
+        body: Bytes,
+    },
     /// A request to the other node's shard 0, encoded as defined in `metadata::forward`.
     Ask {
         /// The sender's id for the request.
@@ -311,6 +320,13 @@ pub enum Request {
     /// Look up the high watermarks of partitions that other nodes lead; shard 0 only. Partitions are given by
     /// topic id and partition index.
     Watermarks(Vec<(Uuid, i32)>),
+    /// Verify the next part of a replica's files.
+    Scrub {
+        /// The partition's Raft group.
+        group: RaftGroupId,
+        /// The first offset to verify.
+        from: KafkaOffset,
+    },
 }
 
 impl Request {
@@ -367,6 +383,8 @@ pub enum Reply {
     ProducerId(Result<i64, ErrorCode>),
     /// The high watermark of each partition, in request order; `None` if no leader reported it in time.
     Watermarks(Vec<Option<KafkaOffset>>),
+    /// The reply to [`Request::Scrub`].
+    Scrubbed(chronik_core_health::scrub::ScrubProgress),
     /// The shard cannot serve the request because it is overloaded or shutting down. Retriable.
     Unavailable,
 }

@@ -224,6 +224,8 @@ pub struct Totals {
     pub open_in_partitions: usize,
     /// The state of tiered storage; `None` without an object store.
     pub tiering: Option<crate::TieringFigures>,
+    /// The shard's health conditions.
+    pub conditions: chronik_core_health::Conditions,
 }
 
 /// One partition of a shard.
@@ -332,6 +334,7 @@ impl Shard {
             coordinators_loading: self.coordinators.loading_count(),
             transactions: self.coordinators.transactions.figures(self.context.now.wall_ms),
             tiering: self.tiering.figures(&self.context),
+            conditions: self.conditions(),
             ..Totals::default()
         };
         for (group, partition) in &self.context.partitions {

@@ -58,6 +58,11 @@ impl DiskSpace {
         self.taken_bytes += bytes;
     }
 
+    /// Whether another node has reported that it is low on space.
+    pub(super) fn is_low_on(&self, node: NodeId) -> bool {
+        self.low_nodes.contains_key(&node)
+    }
+
     /// Whether free space has fallen to the reserve or below.
     pub(super) fn is_low(&self) -> bool {
         self.is_low

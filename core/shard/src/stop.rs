@@ -105,6 +105,9 @@ impl Shard {
                     | JobOwner::Upload
                     | JobOwner::UploadLag(_)
                     | JobOwner::Scrub
+                    | JobOwner::Verify(_)
+                    | JobOwner::RepairSource { .. }
+                    | JobOwner::Integrity
                     | JobOwner::RemovedFiles(_)
                     | JobOwner::Compaction(_)
             )

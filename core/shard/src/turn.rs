@@ -28,7 +28,7 @@ const PASSES_MAX: usize = 8;
 
 /// Interval of the periodic tasks. A renamed file is unlinked at most this long after its deletion delay
 /// expires.
-const PERIODIC_TASKS_EVERY_MS: u64 = 1_000;
+pub(crate) const PERIODIC_TASKS_EVERY_MS: u64 = 1_000;
 
 /// Minimum interval between WAL writes that hold only cached batches. Each write costs as much CPU as a
 /// hundred small records.
@@ -86,6 +86,7 @@ impl Shard {
             // Run compaction before write-behind. Otherwise compaction would have to wait for the append that
             // write-behind starts on the same partition.
             self.storage.proceed_compaction(&mut self.context);
+            self.storage.proceed_repairs(&mut self.context);
             if self.writes_files() {
                 let is_short = self.waits_for_room();
                 self.storage.write_files(&mut self.context, is_short);
@@ -208,6 +209,7 @@ impl Shard {
                 Timer::InSync => self.replication.in_sync_due(&mut self.context),
                 Timer::Throttle => self.replication.throttle_due(&mut self.context),
                 Timer::StoreRate => self.context.remote.cache.wake_starved(),
+                Timer::Scrub => self.storage.scrub_due(&mut self.context),
                 Timer::Periodic => self.run_periodic_tasks(),
             }
         }
@@ -258,11 +260,18 @@ impl Shard {
     fn run_periodic_tasks(&mut self) {
         let now_ms = self.context.now.mono_ms;
         self.context.set_timer(now_ms + PERIODIC_TASKS_EVERY_MS, Timer::Periodic);
+        // Leadership transfers get some time first, because their responses name the new leader.
+        if self.fitness.disk.is_long_stalled() {
+            self.clients.end_hung_produces(&mut self.context);
+        }
+        self.fitness.check(&mut self.context);
         let asks = self.replication.renew_damaged(&self.context);
         asks.into_iter().for_each(|(request, ms)| self.ask_controller(request, ms));
+        self.coordinators.retry_loading();
         let waits = self.coordinators.wait_again(&mut self.context);
         waits.into_iter().for_each(|wait| self.ask_for_metadata(wait));
         self.storage.check_retention(&mut self.context);
+        self.storage.scrub_due(&mut self.context);
         if self.context.limits.tiering.is_some() {
             self.context.remote.cache.expire(now_ms);
             self.tiering.tick(&mut self.context);

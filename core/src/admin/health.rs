@@ -1,4 +1,4 @@
-//! Liveness and readiness.
+//! Liveness, readiness and health conditions.
 //!
 //! A node is *live* if every shard replies within a second. A node that is not live should be restarted.
 //!
@@ -11,15 +11,18 @@
 
 use std::sync::atomic::Ordering;
 
+use chronik_core_health::{Condition, Conditions, Kind};
 use chronik_net::rt::clock;
 use chronik_wal::types::NodeId;
 use serde_json::{Value, json};
 
+use super::collector::Families;
 use super::inspect::{Answers, inspect, name_of};
 use super::request::Response;
-use super::{NodeView, State, certificates, tiering};
+use super::{NodeView, State, certificates};
+use crate::conditions::{NodeState, STALE_ACLS};
 use crate::metadata::snapshot::{PartitionView, Snapshot};
-use crate::shard::report::{MetadataReport, ReportScope, Totals};
+use crate::shard::report::{MetadataReport, ReportScope};
 
 /// Maximum number of corrupt partitions named in a response. The reported count always includes all of them.
 const DEGRADED_NAMED_MAX: usize = 100;
@@ -30,6 +33,7 @@ struct Verdict {
     reasons: Vec<String>,
     /// Faults that do not affect readiness.
     warnings: Vec<String>,
+    conditions: Conditions,
     /// Corrupt partitions: name and reason.
     degraded: Vec<(String, String)>,
 }
@@ -48,6 +52,7 @@ impl Verdict {
             what: self.holds(),
             "reasons": self.reasons,
             "warnings": self.warnings,
+            "conditions": self.conditions,
             "degraded": degraded.collect::<Vec<_>>(),
         })
     }
@@ -93,14 +98,12 @@ fn liveness(answers: Option<&Answers>) -> Verdict {
 }
 
 fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
-    let certificates = certificates::in_use(&state.protection);
-    let ending = certificates::warnings(&certificates, clock::wall_ms() / 1_000);
-    let mut verdict = Verdict { warnings: ending, ..Verdict::default() };
+    let mut verdict = Verdict { warnings: expiring_certificates(state), ..Verdict::default() };
     let reasons = &mut verdict.reasons;
     if state.is_stopping() {
         reasons.push("stopping: no new connections are accepted".to_owned());
     }
-    let Some(NodeView { snapshot, store_url, mirrors, .. }) = state.view.get() else {
+    let Some(view) = state.view.get() else {
         reasons.push(
             "starting: recovery is in progress, the listeners do not accept connections yet".to_owned(),
         );
@@ -110,7 +113,7 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     // the node's registration. If the node has a new disk, the snapshot then also contains the replicas
     // assigned to that disk.
     let is_open = state.is_open();
-    let snapshot = snapshot.load();
+    let snapshot = view.snapshot.load();
     let Some(answers) = answers else {
         if snapshot.controller.is_none() {
             reasons.push("the metadata quorum has no leader".to_owned());
@@ -119,16 +122,16 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
     };
     reasons.extend(silent(answers));
     reasons.extend(leaderless(&snapshot, answers));
-    verdict.warnings.extend(warnings(&snapshot, answers));
-    verdict.warnings.extend(super::mirrors::warnings(&mirrors.status(&snapshot)));
-    verdict.warnings.extend(match store_url {
-        Some(url) => {
-            crate::shard::TieringFigures::warnings(url, &tiering::figures(answers), !state.protection.is_on())
-        }
-        None => Vec::from_iter(
-            snapshot.topic_in_store().map(|_| "a topic is tiered, but this node has no store.url".to_owned()),
-        ),
-    });
+    verdict.conditions = conditions(state, view, answers);
+    verdict.conditions.retain_topics(|_| !state.protection.is_on());
+    // These kinds are among the reasons instead.
+    let is_reason = |one: &Condition| {
+        [Kind::NoController, Kind::ShardUnresponsive, Kind::ReplicaCorrupt, Kind::AclsStale]
+            .into_iter()
+            .any(|kind| one.is(kind))
+    };
+    verdict.warnings =
+        verdict.conditions.iter().filter(|one| !is_reason(one)).map(Condition::summary).collect();
     reasons.extend(answers.reports.iter().filter_map(|report| report.obstacle.clone()));
     verdict.degraded = damaged(&snapshot, answers);
     let count = verdict.degraded.len();
@@ -152,9 +155,7 @@ fn readiness(state: &State, answers: Option<&Answers>) -> Verdict {
         state.caught_up.fetch_or(verdict.holds(), Ordering::Relaxed);
     }
     if verdict.holds() && state.protection.security.is_behind(clock::boottime_ms) {
-        let why = "only super users are served until a majority confirms that this node's ACLs and credentials \
-             are up to date";
-        verdict.reasons.push(why.to_owned());
+        verdict.reasons.push(STALE_ACLS.to_owned());
     }
     verdict
 }
@@ -229,27 +230,45 @@ fn unreachable(snapshot: &Snapshot, metadata: &MetadataReport) -> Vec<NodeId> {
     others.filter(|node| !metadata.nodes_up.contains(node)).collect()
 }
 
-fn warnings(snapshot: &Snapshot, answers: &Answers) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let away = super::cluster::metadata(answers).map(|metadata| unreachable(snapshot, metadata));
-    for node in away.unwrap_or_default() {
-        warnings.push(format!("node {node} is unreachable from this node"));
-    }
-    let sum = |figure: fn(&Totals) -> usize| {
-        answers.reports.iter().map(|report| figure(&report.totals)).sum::<usize>()
+fn expiring_certificates(state: &State) -> Vec<String> {
+    certificates::warnings(&certificates::in_use(&state.protection), clock::wall_ms() / 1_000)
+}
+
+/// Returns the node's health conditions.
+fn conditions(state: &State, view: &NodeView, answers: &Answers) -> Conditions {
+    let snapshot = view.snapshot.load();
+    let node = NodeState {
+        snapshot: &snapshot,
+        shards: answers.reports.iter().map(|report| &report.totals).collect(),
+        mirrors: view.mirrors.status(&snapshot),
+        store_url: view.store_url.as_deref(),
+        shows_store_details: !state.protection.is_on(),
+        has_stale_acls: state.protection.security.is_behind(clock::boottime_ms),
     };
-    let figures: [(&str, usize); 4] = [
-        ("replicas on this node have no leader", sum(|totals| totals.offline)),
-        ("partitions led by this node are under-replicated", sum(|totals| totals.under_replicated)),
-        (
-            "partitions led by this node are below min.insync.replicas: acks=all is rejected",
-            sum(|totals| totals.under_min_isr),
-        ),
-        ("partitions led by this node are being reassigned", sum(|totals| totals.moving)),
-    ];
-    let told = figures.iter().filter(|(_, count)| *count > 0);
-    warnings.extend(told.map(|(what, count)| format!("{count} {what}")));
-    warnings
+    let mut found = node.conditions();
+    for warning in expiring_certificates(state) {
+        found.add(Kind::CertificateExpiring, view.node.0, &warning);
+    }
+    found
+}
+
+/// Adds a series for each kind of condition.
+pub(super) fn metrics(families: &mut Families, state: &State, view: &NodeView, answers: &Answers) {
+    let found = conditions(state, view, answers);
+    families.gauge("chronik_health_condition", "Partitions or nodes for which this node reports a health condition. /health has the cause and the remedy.");
+    for kind in Kind::ALL {
+        let labels =
+            vec![("condition", kind.name().to_owned()), ("level", kind.severity().name().to_owned())];
+        families
+            .set(labels, found.iter().filter(|one| one.is(*kind)).map(|one| one.count.max(1)).sum::<usize>());
+    }
+}
+
+/// `/metrics` while no ACL can be trusted. It reveals no more than `/health`, which is open to everyone.
+pub(super) fn metrics_only(state: &State, view: &NodeView) -> Response {
+    let mut families = Families::default();
+    metrics(&mut families, state, view, &inspect(view, &ReportScope::default()));
+    families.encode().map_or_else(|_| Response::error(503, STALE_ACLS), Response::prometheus)
 }
 
 /// Returns the name and reason of each corrupt partition, across all shards.

@@ -1,4 +1,4 @@
-//! The metrics and health warnings of mirror topics. A node without mirrors has none.
+//! The metrics of mirror topics. A node without mirrors has none.
 
 use super::collector::Families;
 use super::prometheus::label;
@@ -51,16 +51,4 @@ pub(super) fn metrics(families: &mut Families, status: &NodeStatus) {
         "Offsets that a source deleted before they were copied.",
     );
     status.sources.iter().for_each(|(name, one)| _ = families.set(label("source", name), one.lost_offsets));
-}
-
-/// Returns warnings without names or addresses, because the health routes need no authentication.
-pub(super) fn warnings(status: &NodeStatus) -> Vec<String> {
-    let failed = status.topics.values().filter(|topic| topic.mirror.phase == Phase::Failed).count();
-    let is_stuck = |source: &String| status.sources.get(source).is_none_or(|one| !one.errors.is_empty());
-    let mut warnings =
-        Vec::from_iter((failed > 0).then(|| format!("failed mirror topics: {failed}; see `mirror status`")));
-    if status.topics.values().any(|topic| topic.mirror.phase.is_copying() && is_stuck(&topic.mirror.source)) {
-        warnings.push("this node cannot copy from a source of mirror topics; see `mirror status`".to_owned());
-    }
-    warnings
 }

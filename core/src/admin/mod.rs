@@ -230,7 +230,12 @@ fn answer(state: &State, get: &Get, visitor: &Visitor) -> Response {
     };
     let security = view.snapshot.load().security.clone();
     if let Err(refusal) = state.protection.admit(get, visitor, &security) {
-        return refusal;
+        let is_stale = refusal.status == 403 && state.protection.security.is_behind(clock::boottime_ms);
+        return if is_stale && get.path() == "/metrics" {
+            health::metrics_only(state, view)
+        } else {
+            refusal
+        };
     }
     match get.path() {
         "/" => Response::json(200, &status::index()),

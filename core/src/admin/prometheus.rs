@@ -67,6 +67,8 @@ pub(super) fn metrics(state: &State, view: &NodeView) -> Response {
     shards(&mut families, view, &answers);
     wal(&mut families, view, &answers);
     compaction(&mut families, view);
+    integrity(&mut families, view);
+    super::health::metrics(&mut families, state, view, &answers);
     transactions::metrics(&mut families, &answers);
     super::shares::metrics(&mut families, &answers);
     super::tiering::metrics(&mut families, &super::tiering::figures(&answers));
@@ -292,6 +294,31 @@ fn wal(families: &mut Families, view: &NodeView, answers: &Answers) {
     by_shard_report(families, answers, |totals| totals.wal_used_bytes);
     families.gauge("chronik_wal_pending_bytes", "Bytes waiting for the next WAL write.");
     by_shard_report(families, answers, |totals| totals.wal_pending_bytes);
+}
+
+fn integrity(families: &mut Families, view: &NodeView) {
+    families.counter(
+        "chronik_corrupt_segments_total",
+        "Log segments that a reader or the scrubber found corrupt.",
+    );
+    by_shard(families, view, |metrics| &metrics.corrupt_segments);
+    families.counter(
+        "chronik_repaired_segments_total",
+        "Corrupt log segments that were repaired from other replicas.",
+    );
+    by_shard(families, view, |metrics| &metrics.repaired_segments);
+    families.counter("chronik_scrub_bytes_total", "Bytes of log segments that the scrubber has verified.");
+    by_shard(families, view, |metrics| &metrics.scrubbed_bytes);
+    families.gauge(
+        "chronik_scrub_remaining_bytes",
+        "Size of the closed segments that the scrubber's current pass has yet to finish.",
+    );
+    by_shard(families, view, |metrics| &metrics.scrub_remaining_bytes);
+    families.gauge(
+        "chronik_scrub_completed_timestamp_seconds",
+        "Unix time at which the scrubber last completed a pass, or 0.",
+    );
+    by_shard(families, view, |metrics| &metrics.scrub_completed_s);
 }
 
 fn compaction(families: &mut Families, view: &NodeView) {

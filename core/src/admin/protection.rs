@@ -22,6 +22,7 @@ use chronik_security::tls::{LinkIdentity, MappingRules, ServerIdentity, expires_
 
 use super::credentials::Credentials;
 use super::request::{Get, Response};
+use crate::conditions::STALE_ACLS;
 use crate::http::Visitor;
 use crate::metadata::security::SecurityState;
 use crate::security::NodeSecurity;
@@ -130,6 +131,7 @@ impl Protection {
         let access = Access::new(&self.security, state, &identity, visitor.address, NAME);
         match access.may_on_cluster(Operation::Describe) {
             true => Ok(()),
+            false if self.security.is_behind(clock::boottime_ms) => Err(Response::error(403, STALE_ACLS)),
             false if is_anonymous => {
                 Err(Response::error(401, "authenticate as a user with DESCRIBE permission on the cluster"))
             }

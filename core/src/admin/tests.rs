@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use chronik_core_health::{Conditions, Kind};
 use chronik_net::rt::mailbox::{Unbound, mailbox};
 use chronik_wal::types::{KafkaOffset, PeerId, RaftGroupId, RaftIndex, ShardId, Term};
 use uuid::Uuid;
@@ -150,6 +151,22 @@ fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
             dropped_frames: 2,
             connections: 1,
         };
+        let mut conditions = Conditions::default();
+        conditions.add(Kind::NodeUnreachable, 3, "node 3 is unreachable from this node");
+        for index in 0..2 {
+            conditions.add_partition(
+                Kind::UnderReplicated,
+                1,
+                "partitions led by this node are under-replicated",
+                ("orders", index),
+            );
+        }
+        conditions.add_partition(
+            Kind::Reassigning,
+            1,
+            "partitions led by this node are being reassigned",
+            ("orders", 0),
+        );
         ShardReport {
             metadata: Some(MetadataReport {
                 raft: raft(role, vec![member]),
@@ -158,7 +175,7 @@ fn of_three(role: &'static str, nodes_up: &'static [i32]) -> Option<Report> {
             }),
             links: vec![link(2), link(3)],
             incoming: IncomingReport { frames: 11, dropped_frames: 1, unsent_frames: 4 },
-            totals: Totals { leaders: 5, under_replicated: 2, moving: 1, ..Totals::default() },
+            totals: Totals { leaders: 5, under_replicated: 2, moving: 1, conditions, ..Totals::default() },
             ..empty(0)
         }
     }))
@@ -208,6 +225,7 @@ fn problems_on_other_nodes_are_warnings_and_keep_the_node_ready() {
         "1 partitions led by this node are being reassigned",
     ];
     assert_eq!(body["warnings"], serde_json::json!(warnings));
+    assert_eq!(body["conditions"][1]["partitions"], serde_json::json!(["orders-0", "orders-1"]));
 }
 
 #[test]

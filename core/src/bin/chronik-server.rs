@@ -44,6 +44,7 @@ fn main() -> ExitCode {
             dump::to_stdout(&path, detail)
         }
         Command::Log(LogCommand::Repair(args)) => return repair_log(&args),
+        Command::Ping => return chronik_core_cli::ping::run(),
         Command::Version => {
             write!(std::io::stdout(), "{}", node::version::text()).map_err(|error| error.to_string())
         }

@@ -483,7 +483,7 @@ fn behaviour_42_every_config_is_described_with_its_source() {
     );
     assert!(topic.iter().find(|config| &*config.name == "retention.ms").unwrap().documentation.is_some());
     let broker = describe(&world, 4, "1", None).unwrap();
-    assert_eq!(broker.len(), 356);
+    assert_eq!(broker.len(), 358);
     assert_eq!(
         shown(&broker, "num.partitions"),
         (own("4"), 4, 3, true, vec![synonym("num.partitions", 4), synonym("num.partitions", 5)])

@@ -45,22 +45,36 @@ pub fn admin_of(kafka: SocketAddr) -> Option<SocketAddr> {
     find(&names, kafka, is_own)
 }
 
-fn find(names: &str, wanted: SocketAddr, is_own: impl Fn(IpAddr) -> bool) -> Option<SocketAddr> {
-    let posts = names.lines().filter_map(|line| {
+/// Returns the Kafka address and the admin address of each listener of the local nodes.
+#[must_use]
+pub fn local_listeners() -> Vec<(SocketAddr, SocketAddr)> {
+    let names = std::fs::read_to_string(NAMES).unwrap_or_default();
+    posts(&names).map(|(kafka, admin)| (connectable(kafka), connectable(admin))).collect()
+}
+
+fn posts(names: &str) -> impl Iterator<Item = (SocketAddr, SocketAddr)> {
+    names.lines().filter_map(|line| {
         let (kafka, admin) = line.split_once(&format!(" @{PREFIX}"))?.1.split_once('/')?;
         Some((kafka.parse::<SocketAddr>().ok()?, admin.parse::<SocketAddr>().ok()?))
-    });
-    let mut fitting = posts.filter(|(kafka, _)| {
+    })
+}
+
+fn find(names: &str, wanted: SocketAddr, is_own: impl Fn(IpAddr) -> bool) -> Option<SocketAddr> {
+    let mut fitting = posts(names).filter(|(kafka, _)| {
         let is_there = || kafka.ip() == wanted.ip() || kafka.ip().is_unspecified() && is_own(wanted.ip());
         kafka.port() == wanted.port() && is_there()
     });
-    let (_, admin) = fitting.next()?;
-    let host = match admin.ip() {
+    fitting.next().map(|(_, admin)| connectable(admin))
+}
+
+/// Replaces a wildcard address with the loopback address.
+fn connectable(bound: SocketAddr) -> SocketAddr {
+    let host = match bound.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
         ip => ip,
     };
-    Some(SocketAddr::new(host, admin.port()))
+    SocketAddr::new(host, bound.port())
 }
 
 /// Whether an address belongs to this machine. Only local addresses can be bound.

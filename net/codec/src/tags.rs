@@ -33,8 +33,12 @@ pub const MIRROR: i32 = DRAINING + 4;
 pub const MIRROR_JOB: i32 = DRAINING + 5;
 
 /// The tag of a node's recent activity. If a DescribeLogDirs request has an empty field with this tag, the response
-/// has the node's report for the console (JSON).
+/// has the node's report for the console and for `cluster health` (JSON).
 pub const ACTIVITY: i32 = DRAINING + 6;
+
+/// The tag of `topic scrub`. In a DescribeLogDirs request, the field has a topic, a partition and an offset. The node
+/// verifies its replica from there, and the response has the result (both JSON).
+pub const SCRUB: i32 = DRAINING + 7;
 
 /// Encodes the value of the [`DRAINING`] field in a request.
 pub fn encode_drain_mark(node: i32, draining: bool) -> Bytes {

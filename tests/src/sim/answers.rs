@@ -106,6 +106,10 @@ impl World {
             (Asked::Moved(partition, stable), Reply::Fetch(outcomes)) => {
                 self.check_committed_fetch(partition, stable, outcomes, stale)
             }
+            (Asked::Liveness, reply) => {
+                self.probe_answered(&reply);
+                Ok(())
+            }
             (Asked::MovedOffset(mover), reply) => {
                 self.moved_offset_told(mover, Some(reply));
                 Ok(())
@@ -267,6 +271,8 @@ impl World {
                 self.count("no space");
                 Ok(())
             }
+            // So does a node whose disk hangs, for the partitions that it still leads.
+            ErrorCode::KafkaStorageError if self.report.counts.contains_key("hung disk") => Ok(()),
             // A replica that has lost part of its partition log returns this error until it is rebuilt.
             ErrorCode::KafkaStorageError if self.report.counts.contains_key("bit rot") => {
                 self.count("damaged");

@@ -277,6 +277,16 @@ impl World {
     pub(super) fn repeat_old_reports(&mut self, from: usize, out: &PeerOut) {
         let PeerMessage::Cached(reports) = &out.message else { return };
         for report in reports {
+            if self.plan.forges_old_reports && report.term.0 > 1 {
+                let mut forged = *report;
+                (forged.index.0, forged.term.0) = (report.index.0 + 3, report.term.0 - 1);
+                self.nodes[node_number(out.node)].peer_says(
+                    from * 64,
+                    node_id(from),
+                    PeerMessage::Cached(vec![forged]),
+                    &mut self.rng,
+                );
+            }
             let old = self.ledger.old_reports.entry((from, report.group)).or_insert(*report);
             if old.index <= report.index {
                 *old = *report;

@@ -134,6 +134,8 @@ pub enum Asked {
     MovedOffset(usize),
     /// A request that concerns the mirror topics.
     Mirror(MirrorAsk),
+    /// A request that checks progress while a fault lasts.
+    Liveness,
     /// Fetch during the final read.
     Read(Place, i64),
     /// ListOffsets for the earliest and latest offsets during the final read.
@@ -188,7 +190,7 @@ impl Clients {
             1 => [600, 4_000, 20_000],
             // Use the slowest pace so that the run lasts long enough, because a revoked permission may remain
             // in effect for several seconds.
-            _ if plan.rights => [50_000; 3],
+            _ if plan.rights || plan.lasting.is_some() => [50_000; 3],
             _ => [6_000, 20_000, 50_000],
         };
         Self {
@@ -214,11 +216,12 @@ impl World {
         self.note_troubles();
         self.probe_authorization()?;
         if self.nodes.iter().any(|node| node.is_up()) {
-            let is_deleting = self.phase == Phase::Work
+            let may_end = self.liveness_step()?;
+            let is_waiting = self.phase == Phase::Work
                 && self.clients.operations + 1 >= self.plan.operations
-                && !self.deletions_are_done()?;
+                && !(may_end && self.deletions_are_done()?);
             match self.phase {
-                Phase::Work if is_deleting => {}
+                Phase::Work if is_waiting => self.consumers.troubled_us = self.now_us(),
                 Phase::Work if self.plan.mirrors => self.mirror_step().map(|()| self.work())?,
                 Phase::Work => self.work(),
                 _ => self.finish_step()?,
@@ -325,7 +328,11 @@ impl World {
 
     fn check_deadlines(&mut self) -> Result<(), String> {
         let now_us = self.now_us();
-        let late = |pending: &&Pending| pending.deadline_us < now_us && !self.nodes[pending.node].paused;
+        let late = |pending: &&Pending| {
+            pending.deadline_us < now_us
+                && !self.nodes[pending.node].paused
+                && !self.liveness.is_faulty(pending.node)
+        };
         match self.pending.values().find(late) {
             Some(pending) => Err(format!("node {} never responded to {:?}", pending.node, pending.asked)),
             None => Ok(()),

@@ -242,12 +242,13 @@ impl World {
     }
 
     fn clear_disk_faults(&mut self, node: usize) {
-        self.nodes[node].delay_us_max = 400;
+        let own = &mut self.nodes[node];
+        (own.delay_us_max, own.slow_write_us, own.is_wal_hung, own.are_files_hung) = (400, 0, false, false);
         self.nodes[node].disk.set_faults(SimFaults::default());
     }
 
     /// Terminates the process: immediately, at an upcoming write, or through a disk error.
-    fn inject_crash(&mut self, node: usize) -> Result<(), String> {
+    pub(super) fn inject_crash(&mut self, node: usize) -> Result<(), String> {
         let kinds = if self.plan.disk_faults { 8 } else { 6 };
         match self.rng.random_range(0..kinds) {
             0 => {

@@ -351,8 +351,10 @@ impl World {
         match (asked, reply) {
             (Asked::Probe(sent), Reply::Produce(outcomes)) => {
                 let code = outcomes[0].error;
-                if code == ErrorCode::KafkaStorageError && self.report.counts.contains_key("full disk") {
-                    // Space has been freed, but the node checks only once per second. Retry up to a limit.
+                if code == ErrorCode::KafkaStorageError
+                    && ["full disk", "hung disk"].iter().any(|fault| self.report.counts.contains_key(fault))
+                {
+                    // The fault has ended, but the node checks only once per second. Retry up to a limit.
                     self.count("probe refused");
                     let refused = self.report.counts.get("probe refused").copied().unwrap_or(0);
                     return match refused < PROBES_REFUSED_MAX {

@@ -81,7 +81,7 @@ impl World {
     }
 
     /// Simulates another program that fills a node's disk until only `bytes` are free.
-    fn leave_free(&mut self, node: usize, bytes: u64) {
+    pub(super) fn leave_free(&mut self, node: usize, bytes: u64) {
         self.count("full disk");
         let disk = &self.nodes[node].disk;
         disk.set_faults(SimFaults { capacity: Some(disk.used_bytes() + bytes), ..SimFaults::default() });

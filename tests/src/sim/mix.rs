@@ -10,6 +10,7 @@ use rand::{Rng, SeedableRng};
 
 use super::caching::Caching;
 use super::incidents::Incident;
+use super::liveness::LastingFault;
 use super::setup::RunPlan;
 use super::world::Report;
 
@@ -139,6 +140,21 @@ impl RunPlan {
         };
         let is_in_store = matches!(incident, Incident::TakeOver | Incident::AbandonedHistory);
         Self { tiers: plan.tiers || is_in_store, store_faults: plan.store_faults && !is_in_store, ..plan }
+    }
+
+    /// Returns a plan of the liveness mode, with features selected by the seed.
+    #[must_use]
+    pub fn with_lasting(seed: u64, fault: LastingFault) -> Self {
+        let plan = Self::with_incident(seed, Incident::Restore);
+        Self {
+            incident: None,
+            lasting: Some(fault),
+            operations: 900,
+            rights: false,
+            clock_jumps: false,
+            small_limits: false,
+            ..plan
+        }
     }
 
     /// Returns a three-node plan with features selected by the seed and `incident` as its only fault.

@@ -26,6 +26,8 @@
 //! - an operator's mistakes, on all nodes alike (`mistakes`); `last_copy` checks every deletion
 //! - restarts of a single-node cluster with a different shard count
 //!
+//! In the liveness mode, one fault does not end, and clients must make progress meanwhile (`liveness`).
+//!
 //! Every response must be consistent with all earlier responses to any client (`model`, `answers`). After
 //! each shard step, the internal state of every replica must be consistent with the committed history
 //! (`watch`, `members`). At the end (`finish`), every request must have a response, every replica must be on
@@ -62,6 +64,7 @@ mod followers;
 mod groups;
 mod incidents;
 mod last_copy;
+mod liveness;
 mod members;
 mod migrants;
 mod mirrored_groups;
@@ -93,6 +96,7 @@ mod world;
 pub use caching::Caching;
 pub use chronik_wal::planted::Bug;
 pub use incidents::Incident;
+pub use liveness::LastingFault;
 pub use mix::Pairs;
 pub use setup::{Planted, RunPlan};
 pub use world::{Report, run};

@@ -9,10 +9,11 @@
 //! In disorder mode, Raft messages are also duplicated and reordered. Real connections never do this, but
 //! Raft must tolerate it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use chronik_core::shard::Event;
 use chronik_core::shard::message::{PeerMessage, PeerOut};
+use chronik_wal::types::ShardId;
 use rand::Rng;
 
 use super::setup::{node_id, node_number};
@@ -68,6 +69,8 @@ pub struct Network {
     links: BTreeMap<LinkId, Link>,
     /// Directions that are cut, with the start time of each cut.
     cuts: BTreeMap<(usize, usize), u64>,
+    /// The nodes that cannot connect to another node, although that node can connect to them.
+    blocked: BTreeSet<(usize, usize)>,
     /// Paused nodes, with the start time of each pause.
     paused: BTreeMap<usize, u64>,
     /// Nodes whose machine is powered off. They do not respond at all, not even to refuse a connection.
@@ -90,7 +93,7 @@ impl Network {
     }
 
     fn is_cut(&self, from: usize, to: usize) -> bool {
-        self.cuts.contains_key(&(from, to))
+        self.cuts.contains_key(&(from, to)) || self.blocked.contains(&(from, to))
     }
 
     /// Whether any network path from or to a node is cut.
@@ -167,8 +170,19 @@ impl World {
         self.watch_silence(from, Some(to));
     }
 
+    /// Drops the packets of all connections that one node opens to another, as a firewall does.
+    pub(super) fn block_dialling(&mut self, from: usize, to: usize) {
+        self.network.blocked.insert((from, to));
+        for id in self.network.of_node(from).into_iter().filter(|id| id.to == to) {
+            let delay_us = SILENCE_US + self.rng.random_range(1..NOTICE_US);
+            self.queue
+                .after(delay_us, WorldEvent::Network(NetEvent::Break(id, self.network.links[&id].epoch)));
+        }
+    }
+
     /// Heals all network partitions, and delivers the messages queued on connections that are still up.
     pub(super) fn heal(&mut self) {
+        self.network.blocked.clear();
         let cuts = std::mem::take(&mut self.network.cuts);
         let links: Vec<LinkId> = self.network.links.keys().copied().collect();
         for id in links.into_iter().filter(|id| cuts.contains_key(&(id.from, id.to))) {
@@ -283,6 +297,16 @@ impl World {
         *link = Link { epoch: epoch + 1, refused_told: refused, ..Link::default() };
         self.count("links broken");
         self.tell_link(id, Event::NodeDown { node: node_id(id.to), refused });
+        let (node, source, shard_count) =
+            (node_id(id.from), ShardId(id.shard as u16), self.nodes[id.from].hosts.len() as u16);
+        for shard in 0..self.nodes[id.to].hosts.len() {
+            self.nodes[id.to].link_says(
+                shard,
+                id.from * 64 + id.shard,
+                Event::IncomingDown { node, source, shard_count },
+                &mut self.rng,
+            );
+        }
         let delay_us = self.rng.random_range(10..20_000);
         self.queue.after(delay_us, WorldEvent::Network(NetEvent::Dial(id, epoch + 1)));
     }
@@ -298,7 +322,8 @@ impl World {
         if link.epoch != epoch || link.up || id.shard >= from.hosts.len() {
             return;
         }
-        let cut = self.network.cuts.contains_key(&(id.from, id.to))
+        let cut = self.network.blocked.contains(&(id.from, id.to))
+            || self.network.cuts.contains_key(&(id.from, id.to))
             || self.network.cuts.contains_key(&(id.to, id.from));
         if from.paused || to.paused || cut || !to.is_up() {
             link.fails = (link.fails + 1).min(10);

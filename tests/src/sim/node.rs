@@ -49,6 +49,9 @@ pub const OUTDATED: &str = "outdated data directory";
 /// Delay before retrying a WAL write that the disk rejected, as in the pump.
 const TURN_RETRY_US: u64 = 50_000;
 
+/// Interval at which an operation checks whether its disk still hangs.
+const HUNG_RETRY_US: u64 = 500_000;
+
 /// Maximum time before an idle shard checks its timers, as in the pump.
 const IDLE_WAIT_MS: u64 = 1_000;
 
@@ -132,6 +135,13 @@ pub struct Node {
     pub delay_us_max: u64,
     /// No WAL write completes before this time.
     pub stalled_until_us: u64,
+    /// Whether WAL writes do not complete.
+    pub is_wal_hung: bool,
+    /// Whether jobs on partition files do not complete.
+    pub are_files_hung: bool,
+    /// Additional duration of each WAL write, in microseconds.
+    pub slow_write_us: u64,
+    scrubs: bool,
     /// A directory whose files the node may not write.
     pub denied: Option<PathBuf>,
     /// The batches that the node has destroyed since the last check.
@@ -176,6 +186,13 @@ impl Node {
             watches: plan.watches,
             delay_us_max: 400,
             stalled_until_us: 0,
+            is_wal_hung: false,
+            are_files_hung: false,
+            slow_write_us: 0,
+            scrubs: plan.lasting.is_some_and(|fault| {
+                matches!(fault, super::LastingFault::Corruption | super::LastingFault::CrashDuringRepair)
+                    || plan.seed.is_multiple_of(5)
+            }),
             denied: None,
             destroyed: Destroyed::default(),
             caches: plan.caching.is_some(),
@@ -247,6 +264,9 @@ impl Node {
         let mut setup = DataSetup { recency, ..setup };
         setup.configs.extend(super::sharers::configs().filter(|_| self.has_groups));
         setup.configs.insert("auto.leader.rebalance.enable".to_owned(), self.balances.to_string());
+        let scrub_rate = if self.scrubs { "3000000" } else { "0" };
+        setup.configs.insert("log.scrub.bytes.per.second".to_owned(), scrub_rate.to_owned());
+        setup.configs.insert("log.scrub.interval.ms".to_owned(), "5000".to_owned());
         if self.caches {
             let configs = [
                 ("log.write.caching", "true".to_owned()),
@@ -317,6 +337,7 @@ impl Node {
             PeerMessage::Raft { group, .. }
             | PeerMessage::Compacted { group, .. }
             | PeerMessage::LogStart { group, .. }
+            | PeerMessage::Repair { group, .. }
             | PeerMessage::Share { group, .. }
             | PeerMessage::Transaction { group, .. } => {
                 parts.insert(shard_of(group, shards).0, message);
@@ -340,7 +361,10 @@ impl Node {
                     }
                 }
             }
-            PeerMessage::Leaders(_) | PeerMessage::Ask { .. } | PeerMessage::Answer { .. } => {
+            PeerMessage::Leaders(_)
+            | PeerMessage::Status(_)
+            | PeerMessage::Ask { .. }
+            | PeerMessage::Answer { .. } => {
                 parts.insert(0, message);
             }
         }
@@ -372,6 +396,10 @@ impl Node {
                 self.plan_turn(shard, at_us);
             }
             Step::Turn(shard, number) => self.turn(shard, number, rng, told),
+            Step::WriteTurn(..) if self.is_wal_hung => _ = self.queue.after(HUNG_RETRY_US, step),
+            Step::RunJob(_, _, Job::File(_) | Job::Block(_) | Job::Integrity(_)) if self.are_files_hung => {
+                _ = self.queue.after(HUNG_RETRY_US, step)
+            }
             Step::WriteTurn(..) if self.queue.now_us() < self.stalled_until_us => {
                 self.queue.at(self.stalled_until_us, step);
             }
@@ -488,7 +516,7 @@ impl Node {
                 self.queue.after(delay_us, Step::WriteTurn(shard, turn));
             } else {
                 let delay_us = self.delay(rng) + if self.caches { rng.random_range(0..3_000) } else { 0 };
-                self.queue.after(delay_us, Step::WriteTurn(shard, turn));
+                self.queue.after(delay_us + self.slow_write_us, Step::WriteTurn(shard, turn));
             }
         }
         for out in outputs.peer {

@@ -140,6 +140,10 @@ pub struct RunPlan {
     pub mirrors: bool,
     /// The incident of a run that has no other faults.
     pub incident: Option<Incident>,
+    /// Each cache report comes with one for a longer log of the previous term, which otherwise is rare.
+    pub forges_old_reports: bool,
+    /// The fault of a run in the liveness mode.
+    pub lasting: Option<super::LastingFault>,
     /// Users need permissions, which are granted and revoked during the run.
     pub rights: bool,
     /// The run has a consumer group that uses the new protocol, and a share group.
@@ -197,6 +201,8 @@ impl RunPlan {
             store_faults: false,
             mirrors: false,
             incident: None,
+            forges_old_reports: false,
+            lasting: None,
             rights: false,
             groups: false,
             dead_letters: false,

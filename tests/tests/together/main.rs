@@ -72,6 +72,7 @@ mod secured_strangers;
 mod secured_tokens;
 mod secured_tools;
 mod segment_pool;
+mod self_repair;
 mod sendfile;
 mod share_fetches;
 mod share_records;

@@ -23,7 +23,7 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod view;
-mod waiting;
+pub(crate) mod waiting;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -173,7 +173,8 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
     match &args.command {
         ClusterCommand::Status => Ok(status::status(&view, &Layout::read(&view, &access))),
         ClusterCommand::Health => {
-            let answers = status::query_each_node(&view, &access);
+            let (view, answers) = status::settled(view, &access);
+            let conditions = status::conditions::read(&view, &answers, &access);
             let certificates = status::certificates::ending(&view, &answers, &access);
             let mut warnings = status::policy::warnings(&view, &status::policy::read(&view, &access));
             let responding = answers.iter().filter(|(_, answer)| answer.is_ok()).map(|(node, _)| *node);
@@ -181,7 +182,7 @@ fn carry_out(args: &ClusterArgs) -> Result<Outcome, Failure> {
                 responding.clone().any(|one| one == node)
             });
             warnings.extend(stores.iter().flat_map(StoreView::warnings));
-            Ok(status::health(&view, &answers, certificates, warnings))
+            Ok(status::health(&view, &answers, &conditions, certificates, warnings))
         }
         // The user may not describe the cluster, so the view is incomplete. A plan based on it would be
         // wrong, and an empty plan would be reported as success.

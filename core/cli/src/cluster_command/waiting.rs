@@ -45,11 +45,20 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
 fn ask(admin: SocketAddr, host: &str, access: &Access) -> io::Result<Vec<String>> {
     let secured = access.tls.as_ref().map(|tls| {
         let transport = Transport::open(connect(admin)?, host, Some(tls))?;
-        get(transport, host, &authorization(access))
+        get(transport, "ready", host, &authorization(access))
     });
     match secured {
         Some(Ok(answer)) => Ok(told(&answer)),
-        _ => Ok(told(&get(Transport::Plain(connect(admin)?), host, "")?)),
+        _ => Ok(told(&get(Transport::Plain(connect(admin)?), "ready", host, "")?)),
+    }
+}
+
+/// Returns why a node is not live. An admin endpoint that uses HTTPS gives no reason.
+pub(crate) fn why_not_live(admin: SocketAddr) -> Option<String> {
+    match connect(admin).and_then(|stream| get(Transport::Plain(stream), "live", "localhost", "")) {
+        Ok(response) => told(&response).pop(),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => None,
+        Err(error) => Some(format!("the admin endpoint {admin} does not respond: {error}")),
     }
 }
 
@@ -60,8 +69,8 @@ fn connect(admin: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn get(mut stream: Transport, host: &str, authorization: &str) -> io::Result<String> {
-    let request = format!("GET /health/ready HTTP/1.1\r\nHost: {host}\r\n{authorization}\r\n");
+fn get(mut stream: Transport, check: &str, host: &str, authorization: &str) -> io::Result<String> {
+    let request = format!("GET /health/{check} HTTP/1.1\r\nHost: {host}\r\n{authorization}\r\n");
     stream.write_all(request.as_bytes())?;
     stream.flush()?;
     let mut answer = Vec::new();

@@ -82,6 +82,14 @@ Examples:
         #[arg(long, value_name = "SECONDS", default_value_t = 600)]
         timeout: u64,
     },
+    /// Verify the checksums of all replicas of a topic now.
+    ///
+    /// Corrupt segments are repaired from other replicas. Exit status: 0 if every replica is intact, otherwise 1.
+    #[command(after_help = "Example: chronik-server topic scrub orders")]
+    Scrub {
+        /// The topic name.
+        topic: String,
+    },
     /// Delete topics and all their records.
     #[command(after_help = "Example: chronik-server topic delete orders")]
     Delete {

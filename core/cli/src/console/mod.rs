@@ -18,6 +18,7 @@ mod consume;
 mod group;
 mod group_view;
 mod produce;
+mod scrub;
 mod text;
 mod topic;
 mod topic_view;

@@ -58,6 +58,7 @@ fn carry_out(args: &TopicArgs) -> Result<Outcome, Failure> {
             create(&mut brokers, topic, new, *if_not_exists)
         }
         TopicCommand::List { internal } => list(&mut brokers, *internal, &access::flags(&args.client)),
+        TopicCommand::Scrub { topic } => super::scrub::run(&mut brokers, topic),
         TopicCommand::Describe { topic } => describe(&mut brokers, topic),
         TopicCommand::Alter { topic, partitions, replicas, config, reset, timeout } => {
             brokers.leaders(topic)?;

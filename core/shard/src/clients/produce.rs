@@ -74,7 +74,28 @@ impl ClientRequests {
         if !context.serves() {
             return self.refuse_produce(context, call, &slice);
         }
+        if context.fitness.hangs_alone(context.node) {
+            let outcomes = slice.items.iter().map(|item| {
+                context.expect_gaps(item.group);
+                context
+                    .leading(item.group)
+                    .err()
+                    .unwrap_or(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
+            });
+            let reply = Reply::Produce(outcomes.collect());
+            return context.reply(call, reply);
+        }
         self.begin_produce(context, Writer::Client(call), slice);
+    }
+
+    /// Ends the requests that wait for a hung disk. One batch for a partition whose leadership cannot move would
+    /// otherwise hold up the client's batches for all other partitions.
+    pub(crate) fn end_hung_produces(&mut self, context: &mut ShardContext) {
+        if context.fitness.hangs_alone(context.node) {
+            let mut slices: Vec<u64> = self.produces.keys().copied().collect();
+            slices.sort_unstable();
+            slices.into_iter().for_each(|slice| self.produce_timed_out(context, slice));
+        }
     }
 
     /// Appends a share group's batch to a partition of its dead-letter topic.

@@ -215,7 +215,7 @@ impl ControllerHost {
     }
 
     /// Repeats the full announcement when it is due, and fences brokers that have been unreachable for too
-    /// long.
+    /// long or have withdrawn.
     pub(crate) fn tell_again(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let nodes: Vec<NodeId> = context.nodes_up.iter().copied().collect();
@@ -228,10 +228,11 @@ impl ControllerHost {
         let brokers: Vec<NodeId> =
             self.state.brokers().keys().copied().filter(|node| *node != context.node).collect();
         self.leaders.down_since.retain(|node, _| brokers.contains(node));
+        self.builder.broker_reachable(context.node, !context.fitness.of(context.node).is_withdrawn);
         for node in brokers {
-            if context.nodes_up.contains(&node) {
+            if context.nodes_up.contains(&node) && !context.fitness.silent.contains(&node) {
                 self.leaders.down_since.remove(&node);
-                self.builder.broker_reachable(node, true);
+                self.builder.broker_reachable(node, !context.fitness.of(node).is_withdrawn);
                 continue;
             }
             let since_ms = *self.leaders.down_since.entry(node).or_insert(now_ms);

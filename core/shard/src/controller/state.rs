@@ -161,6 +161,10 @@ impl ControllerHost {
         if let Some(snapshot) = self.builder.publish() {
             let changes = std::mem::take(&mut self.changes).into();
             let turn = self.commit_turn;
+            // Leader changes must not pile up while the disk hangs.
+            if self.unpublished.back().is_some_and(|last| last.turn == turn && last.changes.is_empty()) {
+                self.unpublished.pop_back();
+            }
             let applied = self.applied;
             self.unpublished.push_back(Unpublished { turn, snapshot, changes, applied });
             let applied = self.plans.values_mut().filter(|plan| plan.applied);
@@ -175,12 +179,25 @@ impl ControllerHost {
                 self.run_tasks_within(context, 0);
             }
         }
+        self.publish_withdrawal(context);
         self.forwards_applied(context);
         self.propose_plans(context);
         self.serve_producer_ids(context);
         let is_image_due = self.wants_image || self.bytes_since_image >= context.limits.metadata_log_bytes;
         if self.leads() && !is_image_under_way && is_image_due {
             propose_metadata_image(context);
+        }
+    }
+
+    /// Sends clients to other nodes even though the snapshot that says so is waiting for a disk that hangs.
+    fn publish_withdrawal(&self, context: &mut ShardContext) {
+        let is_waiting =
+            self.unpublished.back().is_some_and(|newest| newest.snapshot.fenced.contains(&context.node));
+        let is_latest = context.snapshot.index == self.published && context.out.publish.is_none();
+        if is_waiting && is_latest && !context.snapshot.fenced.contains(&context.node) {
+            let mut snapshot = Snapshot::clone(&context.snapshot);
+            Arc::make_mut(&mut snapshot.fenced).insert(context.node);
+            publish(context, Arc::new(snapshot), Arc::default());
         }
     }
 

@@ -34,6 +34,19 @@ impl AllCoordinators {
         self.groups.loading_count() + self.transactions.loading_count() + self.shares.loading_count()
     }
 
+    pub(crate) fn stuck_loading(&self, now_ms: u64) -> impl Iterator<Item = RaftGroupId> {
+        self.groups
+            .stuck_loading(now_ms)
+            .chain(self.transactions.stuck_loading(now_ms))
+            .chain(self.shares.stuck_loading(now_ms))
+    }
+
+    pub(crate) fn retry_loading(&mut self) {
+        self.groups.retry_loading();
+        self.transactions.retry_loading();
+        self.shares.retry_loading();
+    }
+
     pub(crate) fn retry_appends(&mut self) {
         self.groups.retry_appends();
         self.transactions.retry_appends();

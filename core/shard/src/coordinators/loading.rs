@@ -17,6 +17,9 @@ use crate::{Job, JobOwner};
 /// Bytes of the log replayed in one step.
 const LOAD_BYTES: usize = 1 << 20;
 
+/// Time after which a coordinator that is still loading counts as a fault.
+const LOADING_MS_MAX: u64 = 15_000;
+
 impl<C: Coordinator> Coordinators<C> {
     /// Reads the next chunk of a coordinator's log, if the coordinator is loading. Returns a [`MetadataWait`]
     /// if the whole log is loaded and refers to unknown topics. The caller must then request newer metadata.
@@ -69,9 +72,33 @@ impl<C: Coordinator> Coordinators<C> {
                 self.busy.insert(group);
             }
             Err(error) => {
-                tracing::error!(group = group.0, %error, "cannot read a coordinator's partition; the coordinator is unavailable");
+                // `retry_loading` tries again, because the segment may be repaired.
+                host.phase = Phase::Loading { next: from.max(log_start), reading: false };
+                if !std::mem::replace(&mut host.has_read_failed, true) {
+                    tracing::error!(group = group.0, %error, "cannot read a coordinator's partition; the coordinator is unavailable");
+                }
             }
         }
+    }
+
+    /// Repeats the reads that have failed.
+    pub(super) fn retry_loading(&mut self) {
+        let failed = self
+            .hosts
+            .iter()
+            .filter(|(_, host)| host.has_read_failed && matches!(host.phase, Phase::Loading { .. }));
+        self.busy.extend(failed.map(|(group, _)| *group));
+    }
+
+    /// Returns the partitions whose coordinator has been loading for unusually long, or cannot read its log.
+    pub(super) fn stuck_loading(&self, now_ms: u64) -> impl Iterator<Item = RaftGroupId> {
+        let loading = self
+            .hosts
+            .iter()
+            .filter(|(_, host)| matches!(host.phase, Phase::Loading { .. } | Phase::CatchingUp { .. }));
+        loading
+            .filter(move |(_, host)| host.has_read_failed || now_ms >= host.loading_since_ms + LOADING_MS_MAX)
+            .map(|(group, _)| *group)
     }
 
     /// Replays batches up to offset `reached`.

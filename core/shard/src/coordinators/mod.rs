@@ -130,6 +130,9 @@ enum Phase {
 struct Host<C: Coordinator> {
     coordinator: C,
     phase: Phase,
+    /// When the last load began, and whether one of its reads has failed.
+    loading_since_ms: u64,
+    has_read_failed: bool,
     timer_ms: Option<u64>,
     /// Number of appends in flight.
     in_flight: usize,
@@ -216,6 +219,8 @@ impl<C: Coordinator> Coordinators<C> {
         let host = Host {
             coordinator,
             phase: Phase::Idle,
+            loading_since_ms: 0,
+            has_read_failed: false,
             timer_ms: None,
             in_flight: 0,
             waiting: VecDeque::new(),
@@ -296,6 +301,7 @@ impl<C: Coordinator> Coordinators<C> {
         let Some(host) = self.hosts.get_mut(&group) else { return };
         if matches!(host.phase, Phase::Idle) {
             host.phase = Phase::Loading { next: partition.log_start, reading: false };
+            (host.loading_since_ms, host.has_read_failed) = (context.now.mono_ms, false);
             host.appended_bytes = 0;
             host.in_flight = 0;
             host.incomplete = false;

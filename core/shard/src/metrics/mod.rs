@@ -124,6 +124,16 @@ pub struct ShardMetrics {
     pub read_ahead_bytes: Counter,
     /// Segments created by reusing a file from the segment pool.
     pub segments_reused: Counter,
+    /// Segments found corrupt while the node was running.
+    pub corrupt_segments: Counter,
+    /// Corrupt segments that were repaired.
+    pub repaired_segments: Counter,
+    /// Bytes that the scrubber has verified.
+    pub scrubbed_bytes: Counter,
+    /// Bytes of closed segments that the scrubber's current pass has yet to finish.
+    pub scrub_remaining_bytes: Counter,
+    /// Unix time in seconds at which the scrubber last completed a pass.
+    pub scrub_completed_s: Counter,
     /// Duration of a WAL write, including its `fdatasync`.
     pub wal_sync: Latency,
     /// Bytes written to the WAL.
@@ -190,6 +200,11 @@ impl Default for ShardMetrics {
             cache_losses: Counter::default(),
             read_ahead_bytes: Counter::default(),
             segments_reused: Counter::default(),
+            corrupt_segments: Counter::default(),
+            repaired_segments: Counter::default(),
+            scrubbed_bytes: Counter::default(),
+            scrub_remaining_bytes: Counter::default(),
+            scrub_completed_s: Counter::default(),
             wal_sync: Latency::default(),
             wal_bytes: Counter::default(),
             file_bytes: Counter::default(),

@@ -1,4 +1,5 @@
-//! Returns leadership to preferred replicas. Each shard does so for the partitions that it leads.
+//! Returns leadership to preferred replicas, and gives it up while this node is impaired (`fitness/`). Each shard
+//! does so for the partitions that it leads.
 //!
 //! A check runs every `leader.imbalance.check.interval.seconds`. It examines only the partitions whose
 //! preferred replica is on another node, so it costs nothing in a balanced cluster. Many transfers run
@@ -12,12 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_raft::error::ProposeError;
 use chronik_raft::leadership::Leadership;
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::{NodeId, RaftGroupId};
 
 use super::Replication;
 use super::leader_transfer::TRANSFERS_MAX;
 use crate::Timer;
 use crate::context::ShardContext;
+use crate::fitness::{Impairment, NodeFitness};
 
 /// Timer interval while there is nothing to transfer. `BUSY_STEP_MS` is the interval while transfers are
 /// queued behind the concurrency limit.
@@ -60,6 +63,8 @@ pub(super) struct Balance {
     to_check: Vec<RaftGroupId>,
     under_way: BTreeSet<RaftGroupId>,
     next_check_ms: u64,
+    /// Number of transfers because of an impairment.
+    given_up: usize,
 }
 
 impl Replication {
@@ -100,6 +105,11 @@ impl Replication {
     pub(crate) fn balance(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
         let balance = &mut self.balance;
+        let impairment =
+            context.fitness.of(context.node).impairment.filter(|_| !is_planted(Bug::ImpairedLeaderStays));
+        if impairment.is_some() && balance.to_check.is_empty() {
+            balance.to_check = context.partitions.keys().rev().copied().collect();
+        }
         if context.serves() && balance.to_check.is_empty() && now_ms >= balance.next_check_ms {
             let every_s = u64::try_from(context.config.leader_imbalance_check_interval_seconds).unwrap_or(1);
             balance.next_check_ms = now_ms.saturating_add(every_s.saturating_mul(1_000));
@@ -116,10 +126,45 @@ impl Replication {
         while self.balance.under_way.len() < TRANSFERS_MAX
             && let Some(group) = self.balance.to_check.pop()
         {
-            self.return_leadership(context, group);
+            match impairment {
+                Some(impairment) => self.give_up_leadership(context, group, impairment),
+                None => self.return_leadership(context, group),
+            }
         }
         let step_ms = if self.balance.to_check.is_empty() { IDLE_STEP_MS } else { BUSY_STEP_MS };
         context.set_timer(now_ms + step_ms, Timer::Balance);
+    }
+
+    /// Transfers leadership to the most up-to-date replica on a fitter node. This needs nothing from the local disk.
+    fn give_up_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId, impairment: Impairment) {
+        let fitness_of = |peer| {
+            let node =
+                context.reachable(group, peer).filter(|node| !context.fitness.silent.contains(node))?;
+            Some(context.fitness.of(node)).filter(|fitness| {
+                !fitness.is_overdue && fitness.impairment < Some(impairment) && !context.space.is_low_on(node)
+            })
+        };
+        // A new leader would gain nothing if its quorum still needed this disk.
+        if impairment != Impairment::PartialNetwork
+            && !context.driver.is_quorum(group, |peer| fitness_of(peer).is_some())
+        {
+            return;
+        }
+        let mut voters = context.driver.progress(group);
+        let commit = context.driver.commit(group).unwrap_or_default();
+        voters.retain(|member| {
+            member.is_voter && member.matched >= commit && fitness_of(member.peer).is_some()
+        });
+        // Equally good replicas take turns, so that one node does not get all leaderships.
+        self.balance.given_up += usize::from(!voters.is_empty());
+        let first = self.balance.given_up % voters.len().max(1);
+        voters.rotate_left(first);
+        let best = voters.iter().min_by_key(|member| {
+            (fitness_of(member.peer).map(|fitness| fitness.impairment), std::cmp::Reverse(member.matched))
+        });
+        if best.is_some_and(|member| context.driver.transfer_leader(group, member.peer)) {
+            self.balance.under_way.insert(group);
+        }
     }
 
     fn return_leadership(&mut self, context: &mut ShardContext, group: RaftGroupId) {
@@ -136,7 +181,7 @@ impl Replication {
         let last = self.balance.attempts.get(&group).filter(|last| since_ms < last.at_ms + FLAP_MS);
         let failures = last.map_or(0, |last| (last.failures + 1).min(DOUBLINGS_MAX));
         let from_ms = since_ms.max(up_ms).max(last.map_or(0, |last| last.at_ms));
-        if now_ms < from_ms + (SETTLE_MS << failures) {
+        if now_ms < from_ms + (SETTLE_MS << failures) || context.fitness.of(node) != NodeFitness::default() {
             return;
         }
         self.refresh_in_sync(context, group);

@@ -114,6 +114,8 @@ impl Replication {
         let FileDone::Entries(read) = done else { return };
         let mut entries: Vec<LogEntry> = match read {
             Ok(entries) => entries,
+            // The repair logs corruption once.
+            Err(error) if error.is_corruption() => Vec::new(),
             Err(error) => {
                 tracing::warn!(group = group.0, %low, %error, "entries for a follower cannot be read");
                 Vec::new()

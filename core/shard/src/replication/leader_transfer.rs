@@ -118,13 +118,18 @@ impl Replication {
         context.placement(group)?.target().first().map(|replica| replica.node)
     }
 
-    /// Returns the other replicas that could become leader: in-sync voters whose nodes are up, most
+    /// Returns the other replicas that could become leader: in-sync voters whose nodes are up and no
+    /// more impaired than this one, most
     /// up-to-date first.
     pub(super) fn successors(&self, context: &ShardContext, group: RaftGroupId) -> Vec<(NodeId, PeerId)> {
         let Some(partition) = context.partitions.get(&group) else { return Vec::new() };
         let in_sync = partition.in_sync.nodes();
         let may = |node: NodeId| {
-            node != context.node && in_sync.contains(&node) && context.nodes_up.contains(&node)
+            node != context.node
+                && in_sync.contains(&node)
+                && context.nodes_up.contains(&node)
+                && !context.fitness.silent.contains(&node)
+                && context.fitness.of(node).impairment <= context.fitness.of(context.node).impairment
         };
         let voters = context.driver.progress(group).into_iter().filter(|member| member.is_voter);
         let mut successors: Vec<_> = voters
@@ -136,6 +141,22 @@ impl Replication {
             .collect();
         successors.sort_unstable();
         successors.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
+    }
+
+    /// Transfers the leadership of a replica that has a corrupt segment.
+    pub(crate) fn leave_corrupt(
+        &self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        may_be_intact: impl Fn(NodeId) -> bool,
+    ) {
+        // A transfer to a replica that lags would only block producers.
+        let is_ready = |(node, peer): &(NodeId, PeerId)| {
+            may_be_intact(*node) && context.driver.is_caught_up(group, *peer)
+        };
+        if let Some((_, peer)) = self.successors(context, group).into_iter().find(is_ready) {
+            context.driver.transfer_leader(group, peer);
+        }
     }
 
     /// Fails the transfer requests that have timed out.

@@ -15,8 +15,9 @@ use chronik_raft::driver::{Outgoing, Room, entry_bytes};
 use chronik_raft::eraftpb::{Message, MessageType};
 use chronik_raft::error::StepError;
 use chronik_wal::frame::BATCH_HEADER;
+use chronik_wal::identity::shard_of;
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::{NodeId, PeerId, RaftGroupId};
+use chronik_wal::types::{NodeId, PeerId, RaftGroupId, ShardId};
 
 use super::Replication;
 use crate::context::ShardContext;
@@ -164,6 +165,25 @@ impl Replication {
             match refused {
                 true => self.out_of_sync(context, group, peer),
                 false => self.watch_in_sync(context, group),
+            }
+        }
+    }
+
+    /// Handles the loss of the connection from shard `source` of another node.
+    pub(crate) fn incoming_down(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        source: ShardId,
+        shard_count: u16,
+    ) {
+        if is_planted(Bug::IncomingLossIgnored) {
+            return;
+        }
+        let sent_by_source = |group: RaftGroupId| shard_of(group, shard_count.max(1)) == source;
+        for (group, partition) in context.partitions.iter().filter(|(group, _)| sent_by_source(**group)) {
+            for member in partition.members.iter().filter(|member| member.node == node) {
+                context.driver.peer_silent(*group, member.peer);
             }
         }
     }

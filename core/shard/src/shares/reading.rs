@@ -217,7 +217,7 @@ impl SharedPartition {
                 | FileDone::FoundTime(Err(FilesError::Gone { .. })),
             ) => {}
             (_, FileDone::Read(Err(error)) | FileDone::FoundTime(Err(error)))
-                if !error.lacks_descriptor() =>
+                if !error.lacks_descriptor() && !error.is_corruption() =>
             {
                 tracing::error!(%error, "reading a segment failed");
                 return Err(ErrorCode::KafkaStorageError);

@@ -15,7 +15,7 @@
 //! - A tombstone is removed only below the offset of a committed [`EntryKind::CompactedTo`]. By then every
 //!   replica has removed the older values of that key, so a new replica cannot copy such a value either.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_raft::driver::Proposal;
 use chronik_raft::leadership::Leadership;
@@ -49,6 +49,8 @@ pub(super) struct Compactor {
     next_checkpoint: Option<(WalWriteNumber, BTreeMap<RaftGroupId, KafkaOffset>)>,
     /// Partitions with a batch that cannot be compacted, and their bytes.
     uncompactable: BTreeMap<RaftGroupId, u64>,
+    /// Partitions to compact whatever their dirty ratio, because the repair of another replica waits for that.
+    requested: BTreeSet<RaftGroupId>,
     /// For partitions that this shard leads: each other replica's compacted offset, and the term in which it
     /// was reported.
     others: BTreeMap<(RaftGroupId, PeerId), (Term, KafkaOffset)>,
@@ -92,6 +94,21 @@ impl Compactor {
         }
     }
 
+    /// Returns whether a repair may replace the segment with this base offset.
+    pub(super) fn may_replace(&self, group: RaftGroupId, base_offset: KafkaOffset) -> bool {
+        self.checkpoint.get(&group).is_some_and(|checkpoint| base_offset < *checkpoint)
+            && self.round.as_ref().is_none_or(|round| round.group != group)
+    }
+
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        self.next_checkpoint.is_some()
+    }
+
+    pub(super) fn request(&mut self, group: RaftGroupId) {
+        self.requested.insert(group);
+        self.look_at_ms = 0;
+    }
+
     /// Returns whether a compaction job is reading the Raft group's files.
     pub(super) fn is_reading(&self, group: RaftGroupId) -> bool {
         self.round.as_ref().is_some_and(|round| round.group == group && matches!(round.state, State::Steps))
@@ -116,11 +133,15 @@ impl Storage {
         let mut lacks_checkpoint = false;
         for group in groups {
             let Some(partition) = context.partitions.get(&group) else { continue };
-            if self.deletions.blocks_writes(group) || self.compactor.uncompactable.contains_key(&group) {
+            if self.deletions.blocks_writes(group)
+                || self.compactor.uncompactable.contains_key(&group)
+                || self.repairs.has_corrupt(group)
+            {
                 continue;
             }
+            let is_requested = self.compactor.requested.contains(&group);
             let now = partition.files.compactable(&self.compaction_limits(context, partition));
-            if let Some(share) = dirty_share(partition, &now, context.now.wall_ms) {
+            if let Some(share) = dirty_share(partition, &now, context.now.wall_ms, is_requested) {
                 if dirtiest.is_none_or(|(most, _)| share > most) {
                     dirtiest = Some((share, group));
                 }
@@ -128,7 +149,7 @@ impl Storage {
             }
             let limits = CompactionLimits { checkpoint: None, ..self.compaction_limits(context, partition) };
             let soon = partition.files.compactable(&limits);
-            if dirty_share(partition, &soon, context.now.wall_ms).is_some() {
+            if dirty_share(partition, &soon, context.now.wall_ms, is_requested).is_some() {
                 lacks_checkpoint = true;
                 let written = partition.files.written().index;
                 if partition.files.synced().index < written {
@@ -164,6 +185,7 @@ impl Storage {
 
     fn begin_round(&mut self, context: &mut ShardContext, group: RaftGroupId) {
         let Some(partition) = context.partitions.get(&group) else { return };
+        self.compactor.requested.remove(&group);
         let early = is_planted(Bug::TombstoneRemovedEarly);
         let keys_bytes = context.config.log_cleaner_dedupe_buffer_size.unsigned_abs();
         let keys_bytes = keys_bytes / u64::from(context.shard_count);
@@ -304,11 +326,19 @@ impl Storage {
                     topic = &*partition.name.topic,
                     partition = partition.name.index,
                     %error,
-                    "compaction of this partition failed and is disabled until the node restarts"
+                    "compaction of this partition failed and is disabled until it is repaired or the node restarts"
                 );
                 self.compactor.uncompactable.insert(group, partition.files.bytes());
                 self.count_uncompactable(context);
+                self.scrub_up_to(context, group, KafkaOffset(i64::MAX));
             }
+        }
+    }
+
+    /// Forgets that the compaction of a partition has failed.
+    pub(super) fn resume_compaction(&mut self, context: &ShardContext, group: RaftGroupId) {
+        if self.compactor.uncompactable.remove(&group).is_some() {
+            self.count_uncompactable(context);
         }
     }
 
@@ -327,9 +357,8 @@ impl Storage {
         if let Some((_, bases)) = &mut self.compactor.next_checkpoint {
             bases.remove(&group);
         }
-        if self.compactor.uncompactable.remove(&group).is_some() {
-            self.count_uncompactable(context);
-        }
+        self.compactor.requested.remove(&group);
+        self.resume_compaction(context, group);
         // A running step must finish first, because it reads the files.
         let is_steps = |round: &Round| matches!(round.state, State::Steps);
         let round = self.compactor.round.take_if(|round| round.group == group && !is_steps(round));
@@ -429,7 +458,7 @@ fn abandon(context: &mut ShardContext, round: Compaction) {
 
 /// Returns the dirty ratio of a log if compaction is due, and `None` otherwise. Compaction is due if the
 /// ratio exceeds `min.cleanable.dirty.ratio`, or if dirty records are older than `max.compaction.lag.ms`.
-fn dirty_share(partition: &Partition, found: &Compactable, wall_ms: i64) -> Option<f64> {
+fn dirty_share(partition: &Partition, found: &Compactable, wall_ms: i64, is_requested: bool) -> Option<f64> {
     if found.dirty_bytes == 0 {
         return None;
     }
@@ -437,5 +466,5 @@ fn dirty_share(partition: &Partition, found: &Compactable, wall_ms: i64) -> Opti
     let lag_ms = found.dirty_since_ms.map_or(0, |since_ms| wall_ms.saturating_sub(since_ms));
     let is_due =
         share > partition.config.min_cleanable_ratio || lag_ms > partition.config.max_compaction_lag_ms;
-    is_due.then_some(share)
+    (is_due || is_requested).then_some(share)
 }

@@ -196,6 +196,7 @@ impl Storage {
         self.write_behind.note(&mut context.memory);
         self.deletions.forget(group);
         self.forget_compaction(context, group);
+        self.repairs.forget_partition(context, group);
         self.removed.insert(group, (partition.name.topic_id, partition.name.index, removal));
         self.in_use.insert(group, partition.files);
         self.delete_unused_files(context, group);
@@ -220,6 +221,7 @@ impl Storage {
         if let Some(files) = self.in_use.get(&group)
             && !files.is_busy()
             && !self.compactor.is_reading(group)
+            && !self.repairs.is_writing(group)
             && !self.grounds.is_in_use(group)
             && let Some(files) = self.in_use.remove(&group)
         {

@@ -167,6 +167,10 @@ impl Storage {
         if ahead_bytes < context.limits.ahead_bytes.min(AHEAD_FIRST_BYTES / 2) {
             return;
         }
+        // A repair may be waiting to close the active segment.
+        if self.repairs.has_corrupt(group) {
+            return;
+        }
         let (Some(partition), Some(tail)) = (context.partitions.get_mut(&group), context.driver.tail(group))
         else {
             return;

@@ -5,7 +5,8 @@
 //! log start moves ─▶ durable ─▶ file_deletion: segments below it are deleted
 //! ```
 //! In addition, `compaction.rs` rewrites the closed segments of compacted topics, `ground.rs` sets up direct
-//! writes of large batches, and `producers.rs` stores the producer state.
+//! writes of large batches, and `producers.rs` stores the producer state. `scrub.rs` looks for corrupt
+//! segments, and `repair/` replaces them.
 //!
 //! Invariant: at most one job at a time modifies a partition's files.
 
@@ -13,8 +14,12 @@ mod compaction;
 mod deletion_plan;
 mod file_deletion;
 mod ground;
+pub(crate) mod integrity_job;
 mod producers;
+mod repair;
 mod retention;
+pub(crate) mod scrub;
+mod scrub_position;
 mod set_aside;
 pub(crate) mod wal_recycling;
 pub(crate) mod write_behind;
@@ -41,6 +46,8 @@ pub(super) struct Storage {
     deletions: DeletionPlan,
     recycling: Recycling,
     compactor: Compactor,
+    pub(super) repairs: repair::Repairs,
+    scrubber: scrub::Scrubber,
     grounds: DirectWrites,
     /// Files of removed replicas that a job is still using.
     in_use: BTreeMap<RaftGroupId, PartitionLog>,

@@ -99,6 +99,11 @@ impl WriteBehind {
         self.urgent.range(after).chain(self.urgent.range(..=self.last)).copied()
     }
 
+    /// Schedules an append to a partition's files now.
+    pub(super) fn hurry(&mut self, group: RaftGroupId) {
+        self.urgent.insert(group);
+    }
+
     /// Drops the state of a removed partition.
     pub(crate) fn forget(&mut self, group: RaftGroupId) {
         self.urgent.remove(&group);
@@ -305,6 +310,7 @@ impl Storage {
             Ok(()) if replaced => {
                 let job = partition.files.settle_replacement();
                 self.start_file_job(context, group, job);
+                self.finish_repair(context, group);
                 return self.segments_replaced(context, group);
             }
             Ok(()) if synced => {

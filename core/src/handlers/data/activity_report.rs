@@ -6,9 +6,11 @@ use std::cmp::Reverse;
 
 use chronik_net::codec::messages::DescribeLogDirsResponse;
 use chronik_net::codec::tags;
+use chronik_net::rt::clock;
 use chronik_security::acl::{Operation, ResourceType};
 
 use crate::activity::{BusyPartition, NodeActivity};
+use crate::conditions::NodeState;
 use crate::handlers::context::HandlerContext;
 use crate::security::access::Access;
 use crate::shard::message::{Reply, Request};
@@ -24,6 +26,7 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
         .collect();
     let mut report =
         NodeActivity { version: env!("CARGO_PKG_VERSION").to_owned(), ..NodeActivity::default() };
+    let mut shards = Vec::new();
     for (shard, reply) in asked {
         let Some(Reply::Activity(totals, busiest)) = reply.await else { continue };
         report.replicas += totals.partitions;
@@ -40,10 +43,23 @@ pub(super) async fn add(context: &HandlerContext, access: &Access, response: &mu
             bytes_in,
             bytes_out,
         }));
+        shards.push(*totals);
     }
+    let (snapshot, store_url) =
+        (context.router.snapshot(), context.store.as_ref().map(|store| store.url.to_string()));
+    let state = NodeState {
+        snapshot: &snapshot,
+        shards: shards.iter().collect(),
+        mirrors: context.mirrors.status(&snapshot),
+        store_url: store_url.as_deref(),
+        shows_store_details: !access.is_limited(),
+        has_stale_acls: context.security.is_behind(clock::boottime_ms),
+    };
+    report.conditions = state.conditions();
+    report.conditions.retain_topics(is_visible);
     report.busiest.sort_by_key(|one| Reverse(one.bytes_in + one.bytes_out));
     report.busiest.truncate(BUSIEST_MAX);
-    for topic in context.router.snapshot().topics.values() {
+    for topic in snapshot.topics.values() {
         if !topic.is_internal() && is_visible(&topic.name) {
             report.topics += 1;
             report.partitions += topic.partitions.len();

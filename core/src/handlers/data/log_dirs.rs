@@ -103,6 +103,9 @@ pub async fn describe(
     if request.unknown_tagged_fields.contains_key(&tags::ACTIVITY) {
         super::activity_report::add(&context, access, &mut response).await;
     }
+    if let Some(field) = request.unknown_tagged_fields.get(&tags::SCRUB) {
+        super::scrub::add(&context, access, field, &mut response).await;
+    }
     Response::DescribeLogDirs(response)
 }
 

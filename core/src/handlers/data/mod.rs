@@ -7,4 +7,5 @@ pub(crate) mod log_dirs;
 pub(crate) mod offsets;
 pub(crate) mod produce;
 pub(crate) mod producers;
+mod scrub;
 mod store_report;

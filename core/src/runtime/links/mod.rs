@@ -4,7 +4,8 @@
 //! There is one [`PeerNetwork`] per node and one [`Peers`] per shard. [`Peers`] holds an outgoing connection
 //! to each other node, and the incoming connections that the acceptor assigned to this shard. Each frame
 //! names its target shard. The shard that receives a frame decodes it and forwards it through the target's
-//! mailbox. Each shard learns whether a node is up from its own connection to that node.
+//! mailbox. Each shard learns whether a node is up from its own connection to that node, and is told when a
+//! connection from that node closes.
 //!
 //! Reading order: `wire/mod.rs` (frame contents), `members/mod.rs` (which nodes to connect to), this file,
 //! `presence.rs` (whether a node is currently alive), `relay.rs` (the requests of a console).
@@ -535,6 +536,16 @@ impl FrameSink for Sink {
             Err(error) => peers.malformed(from, kind, error),
         }
         Ok(())
+    }
+
+    fn link_down(&self, from: &PeerInfo, _reason: &DownReason) {
+        let Some(peers) = self.peers.upgrade() else { return };
+        let (node, source, shard_count) = (NodeId(from.node), ShardId(from.source_shard), from.shard_count);
+        // With equal shard counts, only one shard has Raft groups in common with the sender.
+        let is_paired = peers.router.snapshot().shard_count == shard_count;
+        for shard in peers.router.shards().filter(|shard| !is_paired || *shard == source) {
+            peers.router.send(shard, Message::Event(Event::IncomingDown { node, source, shard_count }));
+        }
     }
 
     fn link_up(&self, from: &PeerInfo) {

@@ -4,13 +4,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use chronik_core_health::Severity;
 use chronik_net::codec::tags;
 use maud::{Markup, html};
 
 use crate::activity::{NodeActivity, Sample};
 use crate::shard::report::BUSIEST_MAX;
 use crate::web::charts::{self, Series};
-use crate::web::format::{UNKNOWN, byte_rate, count, counted, known, latency, record_rate, size};
+use crate::web::format::{UNKNOWN, byte_rate, count, known, latency, record_rate, size};
 use crate::web::layout::{Page, Tone, badge, figures, table};
 use crate::web::params::topic_link;
 use crate::web::queries::Nodes;
@@ -60,26 +61,27 @@ pub(super) fn page(visit: &mut Visit<'_>) -> Result<Page, Problem> {
 }
 
 fn summary(nodes: &Nodes, reports: &Reports) -> Markup {
-    let sum =
-        |figure: fn(&NodeActivity) -> usize| reports.values().map(|one| figure(&one.activity)).sum::<usize>();
-    let faults = [
-        (sum(|one| one.offline), "replica", "without a leader or corrupt"),
-        (sum(|one| one.under_min_isr), "partition", "below min.insync.replicas"),
-        (sum(|one| one.under_replicated), "partition", "under-replicated"),
-    ];
-    let health = match faults.map(|(count, ..)| count) {
-        [0, 0, 0] if reports.len() == nodes.all.len() => badge(Tone::Good, "Healthy"),
-        [0, 0, _] => badge(Tone::Warn, "Degraded"),
-        _ => badge(Tone::Bad, "Failing"),
+    let conditions = || {
+        reports
+            .iter()
+            .flat_map(|(node, one)| one.activity.conditions.iter().map(move |condition| (node, condition)))
+    };
+    // A node that runs an older version reports these counts, but no conditions.
+    let lacks_replicas =
+        reports.values().any(|one| one.activity.under_replicated + one.activity.under_min_isr > 0);
+    let health = match conditions().map(|(_, condition)| condition.severity).max() {
+        Some(Severity::Critical) => badge(Tone::Bad, "Failing"),
+        None | Some(Severity::Warning) if reports.len() == nodes.all.len() && !lacks_replicas => {
+            badge(Tone::Good, "Healthy")
+        }
+        _ => badge(Tone::Warn, "Degraded"),
     };
     let any = reports.values().next().map(|one| &one.activity);
     html! {
-        @for (number, noun, fault) in faults {
-            @if number > 0 { p.banner.warn { (counted(number, noun)) " " (fault) "." } }
-        }
+        @for (node, condition) in conditions() { p.banner.warn { "Node " (node) " reports: " (condition) "." } }
         (figures(&[
             ("Health", &health),
-            ("Nodes up", &format!("{} of {}", nodes.up().count(), nodes.all.len())),
+            ("Nodes up", &format!("{} of {}", reports.len(), nodes.all.len())),
             ("Topics", &known(any, |one| count(one.topics))),
             ("Partitions", &known(any, |one| count(one.partitions))),
             ("Stored, with replicas", &size(reports.values().map(|one| one.activity.log_bytes).sum::<u64>())),

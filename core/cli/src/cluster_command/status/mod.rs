@@ -1,7 +1,8 @@
 //! `cluster status` and `cluster health`: renders a [`View`] as a table, as JSON, or as the result of a
 //! health check.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use chronik_net_client::access::Access;
 use chronik_net_client::client::Client;
@@ -15,10 +16,14 @@ use super::view::{DENIED, Node, Partition, View, all_topics};
 use super::{Outcome, table};
 
 pub(super) mod certificates;
+pub(super) mod conditions;
 pub(super) mod policy;
 
 /// Maximum number of partitions named per problem. The reported count always includes all of them.
 const NAMED_MAX: usize = 10;
+
+/// Time within which all nodes learn of a new leader.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// `cluster status`.
 pub(super) fn status(view: &View, layout: &Layout) -> Outcome {
@@ -133,7 +138,7 @@ fn json(view: &View) -> Value {
 pub(super) type Answers = BTreeMap<i32, Result<MetadataResponse, String>>;
 
 /// Sends a Metadata request to every node that is up.
-pub(super) fn query_each_node(view: &View, access: &Access) -> Answers {
+fn query_each_node(view: &View, access: &Access) -> Answers {
     let ask = |node: &Node| match Client::send_to_node(&node.address, access, ApiKey::Metadata, &all_topics())
     {
         Ok(Some(answer)) => Ok(answer),
@@ -143,15 +148,39 @@ pub(super) fn query_each_node(view: &View, access: &Access) -> Answers {
     view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, ask(node))).collect()
 }
 
-/// `cluster health`: healthy if all nodes respond and agree on the leaders, and every partition has all its
-/// replicas in sync. Certificate messages are shown as notes. Warnings and notes do not change the exit code.
+/// Queries each node. While leaders are unknown or differ, looks again for a moment, because that is normal just
+/// after an election or the creation of a topic. Partitions that appear meanwhile are ignored.
+pub(super) fn settled(mut view: View, access: &Access) -> (View, Answers) {
+    let known: BTreeSet<String> = view.partitions.iter().map(Partition::name).collect();
+    let deadline = Instant::now() + SETTLE_TIME;
+    loop {
+        let mut answers = query_each_node(&view, access);
+        for topic in answers.values_mut().flatten().flat_map(|answer| &mut answer.topics) {
+            let name = topic.name.as_ref().map_or("", |name| name.as_str());
+            topic.partitions.retain(|row| known.contains(&format!("{name}-{}", row.partition_index)));
+        }
+        let is_unsettled = view.offline().next().is_some() || !disagreements(&answers).is_empty();
+        if !is_unsettled || view.quorum_error.is_some() || Instant::now() >= deadline {
+            return (view, answers);
+        }
+        std::thread::sleep(SETTLE_TIME / 10);
+        let Ok(newer) = View::read(&mut Client::new(access)) else { return (view, answers) };
+        view = newer;
+        view.partitions.retain(|partition| known.contains(&partition.name()));
+    }
+}
+
+/// `cluster health`: healthy if all nodes respond, agree on the leaders and report no fault, and every partition has
+/// all its replicas in sync.
+/// Certificate messages are shown as notes. Warnings and notes do not change the exit code.
 pub(super) fn health(
     view: &View,
     answers: &Answers,
+    reported: &conditions::Reported,
     certificates: Vec<String>,
     warnings: Vec<String>,
 ) -> Outcome {
-    let problems = problems(view, answers);
+    let problems = [problems(view, answers), conditions::problems(view, reported)].concat();
     let mut text = String::new();
     match problems.is_empty() {
         true => text.push_str("healthy\n"),
@@ -163,6 +192,9 @@ pub(super) fn health(
     let mut json = json(view);
     json["healthy"] = json!(problems.is_empty());
     json["problems"] = json!(problems);
+    let conditions =
+        reported.iter().flat_map(|(_, conditions)| conditions).flat_map(|conditions| conditions.iter());
+    json["conditions"] = json!(conditions.collect::<Vec<_>>());
     json["warnings"] = json!(warnings);
     json["notes"] = json!(notes);
     Outcome { text, json, is_well: problems.is_empty() }

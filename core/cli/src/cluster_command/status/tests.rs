@@ -36,7 +36,7 @@ fn status(view: &View) -> Outcome {
 }
 
 fn health(view: &View, answers: &Answers, certificates: Vec<String>) -> Outcome {
-    super::health(view, answers, certificates, Vec::new())
+    super::health(view, answers, &Vec::new(), certificates, Vec::new())
 }
 
 fn agreed() -> Answers {

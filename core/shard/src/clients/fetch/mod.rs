@@ -396,8 +396,8 @@ impl ClientRequests {
                 // start.
                 Some(Err(FilesError::Gone { .. })) | None => pending.gone.push(place),
                 Some(Err(error)) => {
-                    // The disk layer logs a lack of file descriptors itself, with a rate limit.
-                    if !error.lacks_descriptor() {
+                    // The disk layer logs a lack of file descriptors itself, and the repair logs corruption.
+                    if !error.lacks_descriptor() && !error.is_corruption() {
                         tracing::error!(%error, "reading a segment failed");
                     }
                     *outcome = FetchOutcome::refused(ErrorCode::KafkaStorageError);

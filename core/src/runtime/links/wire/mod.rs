@@ -15,6 +15,8 @@
 //! kind 10 LogStart    group = the Raft group; one part: offset i64
 //! kind 11 Cached      one part, per report: group, peer, index, term: u64 each; only Raft groups of the target shard
 //! kind 12, 13         see `relay.rs`
+//! kind 14 Status      one part, encoded by the shard
+//! kind 15 Repair      group = the Raft group; one part, encoded by the shard
 //! ```
 //!
 //! Invariant: input from the network is not trusted. A frame that does not have exactly this layout is
@@ -45,6 +47,8 @@ const KIND_SHARE: u8 = 8;
 const KIND_DISK_LOW: u8 = 9;
 const KIND_LOG_START: u8 = 10;
 const KIND_CACHED: u8 = 11;
+const KIND_STATUS: u8 = 14;
+const KIND_REPAIR: u8 = 15;
 
 /// A batch of at least this size contributes its own CRC to the frame's checksum, instead of being
 /// checksummed again. For a smaller batch, computing the checksum again is just as fast.
@@ -129,6 +133,13 @@ pub(crate) fn encode(message: PeerMessage, shard_count: u16, mut take: impl FnMu
             let parts = message.to_versioned(0).into_iter().collect();
             take(Frame { parts, ..Frame::new(KIND_SHARE, shard_of(group, shard_count).0, group.0) });
         }
+        PeerMessage::Status(body) => take(Frame { parts: vec![body], ..Frame::new(KIND_STATUS, 0, 0) }),
+        PeerMessage::Repair { group, body } => {
+            take(Frame {
+                parts: vec![body],
+                ..Frame::new(KIND_REPAIR, shard_of(group, shard_count).0, group.0)
+            });
+        }
         PeerMessage::Ask { id, body } => take(Frame { parts: vec![body], ..Frame::new(KIND_ASK, 0, id) }),
         PeerMessage::Answer { id, body } => {
             take(Frame { parts: vec![body], ..Frame::new(KIND_ANSWER, 0, id) });
@@ -150,6 +161,8 @@ pub(crate) fn decode(frame: Frame) -> Result<PeerMessage, Malformed> {
             Ok(PeerMessage::Heartbeats(frames::decode_heartbeats(&frame.small, &frame.parts)?))
         }
         KIND_LEADERS => Ok(PeerMessage::Leaders(decode_leaders(frame)?)),
+        KIND_STATUS => Ok(PeerMessage::Status(sole_part(frame)?)),
+        KIND_REPAIR => Ok(PeerMessage::Repair { group: RaftGroupId(frame.group), body: sole_part(frame)? }),
         KIND_ASK => Ok(PeerMessage::Ask { id: frame.group, body: sole_part(frame)? }),
         KIND_ANSWER => Ok(PeerMessage::Answer { id: frame.group, body: sole_part(frame)? }),
         KIND_COMPACTED => {

@@ -1,0 +1,173 @@
+//! Detects the health conditions of one shard (core/docs/health.md). Changes nothing.
+//!
+//! Invariant: an election, a leadership transfer or the creation of a topic is not a condition.
+
+use std::collections::BTreeMap;
+
+use chronik_core_health::{Conditions, Kind};
+use chronik_raft::leadership::Leadership;
+use chronik_wal::types::{RaftGroupId, ShardId};
+
+use crate::Shard;
+use crate::fitness::Impairment;
+use crate::partition::Partition;
+
+/// Time after which a Raft group without a leader is a fault, and no longer an election.
+const LEADERLESS_MS: u64 = 1_500;
+
+impl Shard {
+    /// Returns the shard's health conditions. Shard 0 also reports those of the cluster as this node sees it.
+    #[must_use]
+    pub fn conditions(&self) -> Conditions {
+        let (mut found, node, disk) = (Conditions::default(), self.context.node.0, self.fitness.disk.last);
+        if disk.is_stalled {
+            found.add(Kind::DiskStalled, node, &stalled(node));
+        }
+        if disk.is_full || self.context.space.is_low() {
+            found.add(
+                Kind::DiskFull,
+                node,
+                &format!(
+                    "the disk of node {node} has no space above disk_reserve, so the node rejects records"
+                ),
+            );
+        }
+        self.replica_conditions(&mut found);
+        if self.context.id == ShardId(0) {
+            self.cluster_conditions(&mut found);
+        }
+        found
+    }
+
+    fn is_leaderless(&self, partition: &Partition) -> bool {
+        let after_ms = self.context.limits.timing.scaled(LEADERLESS_MS);
+        partition.leaderless_since_ms.is_some_and(|since_ms| since_ms + after_ms <= self.context.now.mono_ms)
+    }
+
+    fn replica_conditions(&self, found: &mut Conditions) {
+        let context = &self.context;
+        for identity in context.damaged.values().map(|damaged| &damaged.identity) {
+            found.add_partition(
+                Kind::ReplicaCorrupt,
+                context.node.0,
+                "replicas on this node are corrupt and offline",
+                (&identity.topic, identity.partition),
+            );
+        }
+        let mut add = |kind, group, cause| {
+            if let Some(Partition { name, .. }) = context.partitions.get(&group) {
+                found.add_partition(kind, context.node.0, cause, (&name.topic, name.index));
+            }
+        };
+        for (&group, partition) in
+            context.partitions.iter().filter(|(group, _)| **group != RaftGroupId::METADATA)
+        {
+            if self.is_leaderless(partition) {
+                add(Kind::PartitionsOffline, group, "replicas on this node have no leader");
+            }
+            if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
+                continue;
+            }
+            let Some(view) = context.placement(group).filter(|view| view.replicas.len() > 1) else {
+                continue;
+            };
+            if partition.in_sync.count() < context.required_in_sync(group) {
+                add(
+                    Kind::UnderMinIsr,
+                    group,
+                    "partitions led by this node are below min.insync.replicas: acks=all is rejected",
+                );
+            }
+            if partition.in_sync.count() < view.replicas.len() {
+                add(Kind::UnderReplicated, group, "partitions led by this node are under-replicated");
+            }
+            if view.is_reassigning() {
+                add(Kind::Reassigning, group, "partitions led by this node are being reassigned");
+            }
+        }
+        let mut corrupt = BTreeMap::<RaftGroupId, bool>::new();
+        for ((group, _), segment) in &self.storage.repairs.segments {
+            *corrupt.entry(*group).or_default() |= segment.is_stuck();
+        }
+        for (group, is_stuck) in corrupt {
+            match is_stuck {
+                true => add(
+                    Kind::SegmentUnrepairable,
+                    group,
+                    "replicas on this node have a corrupt segment that cannot be repaired",
+                ),
+                false => add(Kind::SegmentCorrupt, group, "replicas on this node have a corrupt segment"),
+            }
+        }
+        for group in self.coordinators.stuck_loading(context.now.mono_ms) {
+            add(Kind::CoordinatorLoading, group, "coordinators on this node have not loaded their state");
+        }
+    }
+
+    fn cluster_conditions(&self, found: &mut Conditions) {
+        let (context, own) = (&self.context, self.context.node);
+        if context.partitions.get(&RaftGroupId::METADATA).is_some_and(|metadata| self.is_leaderless(metadata))
+        {
+            found.add(
+                Kind::NoController,
+                own.0,
+                "the metadata quorum has no leader that this node can reach",
+            );
+        }
+        for node in context.snapshot.brokers.keys().filter(|node| **node != own) {
+            if !context.nodes_up.contains(node) {
+                found.add(
+                    Kind::NodeUnreachable,
+                    node.0,
+                    &format!("node {node} is unreachable from this node"),
+                );
+            } else if context.fitness.silent.contains(node) {
+                found.add(
+                    Kind::NodeUnreachable,
+                    node.0,
+                    &format!("node {node} accepts connections from this node, but sends nothing to it"),
+                );
+            }
+        }
+        // A node that has withdrawn is not listed to clients, so its peers report the reason too.
+        for (node, fitness) in
+            context.fitness.nodes.iter().filter(|(node, fitness)| **node == own || fitness.is_withdrawn)
+        {
+            match fitness.impairment {
+                Some(Impairment::DiskStalled) => found.add(Kind::DiskStalled, node.0, &stalled(node.0)),
+                Some(Impairment::DiskSlow) => found.add(
+                    Kind::DiskSlow,
+                    node.0,
+                    &format!("WAL writes are far slower on node {node} than on the other nodes"),
+                ),
+                Some(Impairment::PartialNetwork) => found.add(
+                    Kind::PartialNetwork,
+                    node.0,
+                    &format!("node {node} cannot exchange messages with a node that other nodes can reach"),
+                ),
+                Some(Impairment::DiskFull) | None => {}
+            }
+        }
+        // No replica is left to report these partitions.
+        let fenced = &context.snapshot.fenced;
+        // A node with a partial network also fences nodes that serve clients.
+        let is_reliable = context.fitness.of(own).impairment != Some(Impairment::PartialNetwork);
+        for topic in context.snapshot.topics.values().filter(|_| is_reliable && !fenced.is_empty()) {
+            for (index, _) in (0..)
+                .zip(&topic.partitions)
+                .filter(|(_, view)| view.nodes().all(|node| fenced.contains(&node)))
+            {
+                found.add_partition(
+                    Kind::PartitionsOffline,
+                    own.0,
+                    "partitions have no leader, because all their replicas are down",
+                    (&topic.name, index),
+                );
+            }
+        }
+    }
+}
+
+fn stalled(node: i32) -> String {
+    format!("the disk of node {node} does not complete its operations")
+}

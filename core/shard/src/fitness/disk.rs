@@ -1,0 +1,86 @@
+//! Watches the disk operations of one shard. Pure.
+//!
+//! Invariant: a stall is counted in checks, which are at least a second apart, and not on the clock. A paused
+//! process therefore does not mistake the pause for a stall of its disk.
+
+use crate::JobOwner;
+use crate::context::ShardContext;
+
+/// Time without a completed WAL write after which the disk counts as stalled.
+const WAL_STALL_MS: u64 = 3_000;
+/// The same for a job on partition files, which also waits for the I/O scheduler.
+const FILE_STALL_MS: u64 = 5_000;
+
+/// The result of one check.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DiskSample {
+    /// The mean duration of the WAL writes since the last check, or the age of one that is overdue.
+    pub(super) latency_ms: Option<u64>,
+    /// The age of the oldest pending operation.
+    pub(crate) pending_ms: u64,
+    pub(crate) is_stalled: bool,
+    pub(crate) is_full: bool,
+}
+
+/// The oldest pending operation of one kind.
+#[derive(Debug, Default)]
+struct Oldest {
+    id: Option<u64>,
+    age_ms: u64,
+}
+
+impl Oldest {
+    fn check(&mut self, id: Option<u64>) -> u64 {
+        self.age_ms = if id.is_some() && id == self.id { self.age_ms + super::CHECK_MS } else { 0 };
+        self.id = id;
+        self.age_ms
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct DiskWatch {
+    wal: Oldest,
+    files: Oldest,
+    writes: u64,
+    write_ms: u64,
+    /// Whether the disk has rejected the WAL write in flight.
+    pub(crate) is_write_refused: bool,
+    pub(crate) last: DiskSample,
+}
+
+impl DiskWatch {
+    /// Returns whether an operation has been pending for longer than it takes to detect a stall of the WAL.
+    pub(crate) fn is_long_stalled(&self) -> bool {
+        self.last.pending_ms > WAL_STALL_MS
+    }
+
+    pub(crate) fn write_done(&mut self, took_ms: u64) {
+        self.writes += 1;
+        self.write_ms += took_ms;
+        self.is_write_refused = false;
+    }
+
+    pub(super) fn check(&mut self, context: &ShardContext) -> DiskSample {
+        use JobOwner::{CatchUp, Fetch, Files, Load, Offsets, ReadAhead};
+        let (wal, timing) = (&context.wal, context.limits.timing);
+        let wal_ms =
+            self.wal.check((wal.has_pending() || wal.in_flight().is_some()).then_some(wal.durable_turn().0));
+        let job = context.jobs.iter().find(|(_, owner)| {
+            matches!(
+                owner,
+                Files(_) | Fetch { .. } | Offsets { .. } | CatchUp { .. } | Load(..) | ReadAhead(_)
+            )
+        });
+        let files_ms = self.files.check(job.map(|(id, _)| id.0));
+        let is_full = context.space.is_low() || context.memory.files_are_full || self.is_write_refused;
+        let mean_ms = std::mem::take(&mut self.write_ms).checked_div(std::mem::take(&mut self.writes));
+        self.last = DiskSample {
+            latency_ms: mean_ms.or((wal_ms > 0).then_some(wal_ms)),
+            pending_ms: wal_ms.max(files_ms),
+            is_stalled: !is_full
+                && (wal_ms >= timing.scaled(WAL_STALL_MS) || files_ms >= timing.scaled(FILE_STALL_MS)),
+            is_full,
+        };
+        self.last
+    }
+}

@@ -1,0 +1,301 @@
+//! Finds out which nodes are fit to lead (core/docs/health.md). `replication/balance.rs` acts on the result.
+//!
+//! ```text
+//! each shard: disk.rs ─▶ shard 0: compares with the statuses of the other nodes ─▶ ClusterFitness on each shard
+//! ```
+//! Invariants: nothing here waits for the disk. A fault that all nodes share moves no leadership. A node that runs
+//! an older version sends no status, and counts as fit.
+
+mod disk;
+mod status;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronik_net_codec::peer_protocol::SELF_REPAIR_FROM;
+use chronik_wal::types::{NodeId, ShardId};
+
+use self::disk::{DiskSample, DiskWatch};
+use self::status::NodeStatus;
+pub(crate) use self::status::{Impairment, NodeFitness};
+use crate::Event;
+use crate::context::ShardContext;
+use crate::message::PeerMessage;
+use crate::turn::PERIODIC_TASKS_EVERY_MS as CHECK_MS;
+
+/// Time without a message after which a node, or another shard of this node, counts as silent.
+const SILENT_MS: u64 = 4_000;
+
+/// Time for which a connection must last before other nodes rely on it. Those of a starved node keep breaking.
+const STABLE_MS: u64 = 5_000;
+
+/// Time for which a fault of the network, or a full disk, must last.
+const PERSISTENT_MS: u64 = 4_000;
+
+/// A disk is slow if, for `SLOW_FOR_MS` of activity, its WAL writes take at least `SLOW_WRITE_MS`, and
+/// `SLOW_FACTOR` times as long as those of a majority.
+const SLOW_FOR_MS: u64 = 6_000;
+const SLOW_WRITE_MS: u64 = 50;
+const SLOW_FACTOR: u64 = 10;
+
+/// Time without a WAL write after which slow writes are forgotten.
+const IDLE_MS: u64 = 60_000;
+
+/// Time without an impairment after which leadership returns. It doubles if the impairment returns soon after that.
+const RECOVERY_MS: u64 = 15_000;
+const RECOVERY_MS_MAX: u64 = 480_000;
+
+/// The fitness of all nodes, as this node sees it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClusterFitness {
+    pub(crate) nodes: BTreeMap<NodeId, NodeFitness>,
+    /// Nodes to which this node has a connection, but from which it receives nothing.
+    pub(crate) silent: BTreeSet<NodeId>,
+}
+
+impl ClusterFitness {
+    /// Returns whether a node's disk hangs while those of a majority do not.
+    pub(crate) fn hangs_alone(&self, node: NodeId) -> bool {
+        self.nodes
+            .get(&node)
+            .is_some_and(|one| one.is_withdrawn && one.impairment == Some(Impairment::DiskStalled))
+    }
+
+    pub(crate) fn of(&self, node: NodeId) -> NodeFitness {
+        self.nodes.get(&node).copied().unwrap_or_default()
+    }
+}
+
+/// A message between the shards of a node about the fitness of nodes.
+#[derive(Debug)]
+pub struct FitnessUpdate(Update);
+
+#[derive(Debug)]
+enum Update {
+    FromShard(ShardId, ShardStatus),
+    ToShards(Arc<ClusterFitness>),
+}
+
+#[derive(Debug)]
+struct ShardStatus {
+    disk: DiskSample,
+    nodes_up: BTreeSet<NodeId>,
+    age_ms: u64,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    status: Option<NodeStatus>,
+    silent_ms: u64,
+    connected_ms: u64,
+}
+
+/// The state of the checks. Only shard 0 uses the fields after `disk`.
+#[derive(Debug, Default)]
+pub(crate) struct Fitness {
+    pub(crate) disk: DiskWatch,
+    shards: BTreeMap<ShardId, ShardStatus>,
+    peers: BTreeMap<NodeId, Peer>,
+    own: NodeStatus,
+    slow_ms: u64,
+    idle_ms: u64,
+    full_ms: u64,
+    partial_ms: u64,
+    impaired_at_ms: u64,
+    recovery_ms: u64,
+}
+
+/// Extends or resets the time for which something has been true, and returns it.
+fn lasted(duration_ms: &mut u64, holds: bool) -> u64 {
+    *duration_ms = if holds { *duration_ms + CHECK_MS } else { 0 };
+    *duration_ms
+}
+
+impl Fitness {
+    /// Runs the check that is due every second.
+    pub(crate) fn check(&mut self, context: &mut ShardContext) {
+        let was_stalled = self.disk.last.is_stalled;
+        let disk = self.disk.check(context);
+        match (was_stalled, disk.is_stalled) {
+            (false, true) => tracing::error!(
+                shard = context.id.0,
+                pending_ms = disk.pending_ms,
+                "a disk operation does not complete; check the disk and the kernel log"
+            ),
+            (true, false) => tracing::info!(shard = context.id.0, "disk operations complete again"),
+            _ => {}
+        }
+        let status = ShardStatus { disk, nodes_up: context.nodes_up.clone(), age_ms: 0 };
+        let is_clustered = context.snapshot.brokers.len() > 1;
+        if context.id != ShardId(0) {
+            let update = FitnessUpdate(Update::FromShard(context.id, status));
+            return context.out.messages.extend(is_clustered.then_some((ShardId(0), Event::Fitness(update))));
+        }
+        self.shards.insert(context.id, status);
+        self.shards.retain(|_, _| is_clustered);
+        self.check_peers(context);
+        self.assess(context);
+        for node in context.nodes_up.clone() {
+            if !context.is_older_than(node, SELF_REPAIR_FROM) {
+                context.tell(node, PeerMessage::Status(self.own.encode()));
+            }
+        }
+        self.publish(context);
+    }
+
+    pub(crate) fn updated(&mut self, context: &mut ShardContext, update: FitnessUpdate) {
+        match update.0 {
+            Update::FromShard(shard, status) => drop(self.shards.insert(shard, status)),
+            Update::ToShards(fitness) => context.fitness = fitness,
+        }
+    }
+
+    /// Records any message from a node, because its status may be queued behind records.
+    pub(crate) fn heard(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.silent_ms = 0;
+        }
+    }
+
+    pub(crate) fn status_received(&mut self, context: &mut ShardContext, node: NodeId, body: &[u8]) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.status = NodeStatus::decode(body);
+            self.publish(context);
+        }
+    }
+
+    /// Forgets what is known of a node whose connection has come up or gone down.
+    pub(crate) fn connection_changed(&mut self, context: &mut ShardContext, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            *peer = Peer::default();
+            self.publish(context);
+        }
+    }
+
+    fn check_peers(&mut self, context: &ShardContext) {
+        let (brokers, silent_ms) = (&context.snapshot.brokers, context.limits.timing.scaled(SILENT_MS));
+        self.peers.retain(|node, _| brokers.contains_key(node));
+        for node in brokers.keys().filter(|node| **node != context.node) {
+            let peer = self.peers.entry(*node).or_default();
+            let is_silent =
+                lasted(&mut peer.silent_ms, !context.is_older_than(*node, SELF_REPAIR_FROM)) >= silent_ms;
+            peer.status.take_if(|_| is_silent);
+            let is_dialled = self.shards.values().all(|shard| shard.nodes_up.contains(node));
+            lasted(&mut peer.connected_ms, is_dialled && !is_silent);
+        }
+        let stable = self.peers.iter().filter(|(_, peer)| peer.connected_ms >= STABLE_MS);
+        self.own.connected = stable.map(|(node, _)| *node).collect();
+    }
+
+    /// Returns whether the other nodes whose status satisfies `holds` are a majority of the cluster.
+    fn is_majority(&self, holds: impl Fn(&NodeStatus) -> bool) -> bool {
+        2 * self.peers.values().filter(|peer| peer.status.as_ref().is_some_and(&holds)).count()
+            > self.peers.len() + 1
+    }
+
+    fn find_impairment(&mut self, context: &ShardContext) -> Option<Impairment> {
+        let timing = context.limits.timing;
+        self.shards.values_mut().for_each(|shard| shard.age_ms += CHECK_MS);
+        let latency_ms = self.shards.values_mut().filter_map(|shard| shard.disk.latency_ms.take()).max();
+        if let Some(latency_ms) = latency_ms {
+            let is_slow = latency_ms >= SLOW_WRITE_MS
+                && self.is_majority(|peer| peer.latency_ms <= latency_ms / SLOW_FACTOR);
+            // One fast write does not end the condition.
+            self.slow_ms = if is_slow {
+                (self.slow_ms + CHECK_MS).min(2 * SLOW_FOR_MS)
+            } else {
+                self.slow_ms.saturating_sub(CHECK_MS)
+            };
+            self.own.latency_ms = latency_ms;
+        }
+        // A stall says nothing about the disk's speed after it.
+        if lasted(&mut self.idle_ms, latency_ms.is_none()) >= IDLE_MS
+            || self.shards.values().any(|shard| shard.disk.is_stalled)
+        {
+            self.slow_ms = 0;
+        }
+        let statuses = self.peers.values().filter_map(|peer| peer.status.as_ref());
+        let is_partial = statuses
+            .flat_map(|status| &status.connected)
+            .any(|node| self.peers.get(node).is_some_and(|peer| peer.connected_ms == 0));
+        // A shard's thread itself waits for the disk when a page of its write cache faults.
+        let is_stalled =
+            |shard: &ShardStatus| shard.disk.is_stalled || shard.age_ms > timing.scaled(SILENT_MS);
+        let is_full = self.shards.values().any(|shard| shard.disk.is_full);
+        let found = [
+            (Impairment::DiskStalled, self.shards.values().any(is_stalled)),
+            (Impairment::DiskFull, lasted(&mut self.full_ms, is_full) >= PERSISTENT_MS),
+            (Impairment::DiskSlow, self.slow_ms >= SLOW_FOR_MS),
+            (
+                Impairment::PartialNetwork,
+                lasted(&mut self.partial_ms, is_partial) >= timing.scaled(PERSISTENT_MS),
+            ),
+        ];
+        found.into_iter().find_map(|(impairment, holds)| holds.then_some(impairment))
+    }
+
+    fn assess(&mut self, context: &ShardContext) {
+        let (now_ms, before) = (context.now.mono_ms, self.own.fitness);
+        let impairment = self.find_impairment(context);
+        if let Some(impairment) = impairment {
+            if before.impairment.is_none() && !before.is_recovering {
+                let is_relapse = now_ms < self.impaired_at_ms + 4 * self.recovery_ms;
+                self.recovery_ms =
+                    if is_relapse { (2 * self.recovery_ms).min(RECOVERY_MS_MAX) } else { RECOVERY_MS };
+            }
+            if before.impairment != Some(impairment) {
+                tracing::warn!(
+                    "{}; leadership moves to healthier replicas where there are any",
+                    impairment.describe()
+                );
+            }
+            self.impaired_at_ms = now_ms;
+        }
+        let is_recovering = now_ms < self.impaired_at_ms + self.recovery_ms;
+        if before.is_recovering && !is_recovering {
+            tracing::info!("this node has recovered, and may lead its partitions again");
+        }
+        let is_isolated = impairment.is_some() && self.peers.values().all(|peer| peer.connected_ms == 0);
+        self.own.fitness = NodeFitness {
+            impairment,
+            is_overdue: self.shards.values().any(|shard| shard.disk.pending_ms > 0),
+            is_recovering,
+            is_withdrawn: (is_isolated || impairment == Some(Impairment::DiskStalled))
+                && self.is_majority(|peer| !peer.fitness.is_overdue),
+        };
+    }
+
+    /// Sends the result to the other shards, if it has changed.
+    fn publish(&self, context: &mut ShardContext) {
+        let silent_ms = context.limits.timing.scaled(SILENT_MS);
+        let of_peers =
+            self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.status.as_ref()?.fitness)));
+        let silent = self
+            .peers
+            .iter()
+            .filter(|(node, peer)| peer.silent_ms >= silent_ms && context.nodes_up.contains(node));
+        let fitness = ClusterFitness {
+            nodes: of_peers
+                .chain([(context.node, self.own.fitness)])
+                .filter(|(_, fitness)| *fitness != NodeFitness::default())
+                .collect(),
+            silent: silent.map(|(node, _)| *node).collect(),
+        };
+        if *context.fitness == fitness {
+            return;
+        }
+        for node in fitness.silent.difference(&context.fitness.silent) {
+            tracing::warn!(
+                node = node.0,
+                "a node accepts connections from this node but sends nothing; check that it can connect to this node's raft port"
+            );
+        }
+        context.fitness = Arc::new(fitness);
+        for shard in (1..context.shard_count).map(ShardId) {
+            context
+                .out
+                .messages
+                .push((shard, Event::Fitness(FitnessUpdate(Update::ToShards(context.fitness.clone())))));
+        }
+    }
+}

@@ -1,0 +1,387 @@
+//! Repairs the segments that a reader or the scrubber finds corrupt while the node runs (core/docs/repair.md).
+//!
+//! ```text
+//! a read fails ─▶ the segment is closed and checkpointed ─▶ written anew, 1 MiB at a time ─▶ replaces the old one
+//! ```
+//! Each piece comes from the first replica that can read it, with this one as the last resort. A segment is
+//! therefore repaired as long as each of its batches is intact somewhere.
+//!
+//! Invariants:
+//! - A shard has one piece in flight at a time. A segment without a source does not hold up the others.
+//! - A partition is not compacted while it has a corrupt segment, because both use the same temporary names.
+//! - A source has compacted at least as far as the segment was, so no removed value returns (rule 28).
+
+mod wire;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use chronik_net_codec::peer_protocol::SELF_REPAIR_FROM;
+use chronik_wal::entry::EntryKind;
+use chronik_wal::partition::{FileDone, FilesError, READ_BYTES_MAX, SegmentBounds, SegmentRebuild};
+use chronik_wal::planted::{Bug, is_planted};
+use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId, RaftIndex};
+
+use self::wire::RepairMessage;
+use super::Storage;
+use super::integrity_job::{IntegrityJob, Work};
+use crate::context::ShardContext;
+use crate::message::PeerMessage;
+use crate::{Job, JobId, JobOwner};
+
+/// Time after which another source is asked.
+const RESPONSE_MS: u64 = 5_000;
+
+/// Delay after every source has failed. It is longer than a source takes to write applied entries to its files.
+const RETRY_MS: u64 = 3_000;
+
+/// Maximum number of concurrent reads for the repairs of other nodes.
+const SUPPLYING_MAX: usize = 8;
+
+/// A partition, and the base offset of one of its segments.
+pub(crate) type SegmentKey = (RaftGroupId, KafkaOffset);
+
+#[derive(Debug)]
+pub(crate) struct CorruptSegment {
+    id: u64,
+    /// `None` before the first piece, and while a job has it.
+    rebuild: Option<Box<SegmentRebuild>>,
+    /// The nodes that have failed to supply the next piece.
+    tried: BTreeSet<NodeId>,
+    /// The nodes that could not read a piece either, and so would be no better as leaders.
+    failed: BTreeSet<NodeId>,
+    /// Number of consecutive attempts without progress.
+    failures: u32,
+    retry_at_ms: u64,
+    /// The first offset of the part that is known to contain the corruption.
+    verified_from: KafkaOffset,
+}
+
+impl CorruptSegment {
+    /// Whether the repair needs an operator, or a node that is down.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.failures > 1
+    }
+
+    fn postpone(&mut self, now_ms: u64) {
+        self.tried.clear();
+        (self.failures, self.retry_at_ms) = (self.failures.saturating_add(1), now_ms + RETRY_MS);
+    }
+}
+
+/// The piece in flight.
+#[derive(Clone, Copy, Debug)]
+struct Piece {
+    key: SegmentKey,
+    id: u64,
+    source: NodeId,
+    from: RaftIndex,
+    /// `None` once a job is writing the piece.
+    deadline_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Repairs {
+    pub(crate) segments: BTreeMap<SegmentKey, CorruptSegment>,
+    piece: Option<Piece>,
+    /// The segment that is being replaced.
+    replacing: Option<SegmentKey>,
+    /// The segment that was repaired last, and the newest job that may have read its old files.
+    repaired: Option<(SegmentKey, JobId)>,
+    supplying: usize,
+}
+
+impl Repairs {
+    fn of(&self, group: RaftGroupId) -> impl Iterator<Item = &CorruptSegment> {
+        self.segments
+            .range((group, KafkaOffset(0))..=(group, KafkaOffset(i64::MAX)))
+            .map(|(_, segment)| segment)
+    }
+
+    pub(super) fn has_corrupt(&self, group: RaftGroupId) -> bool {
+        self.of(group).next().is_some()
+    }
+
+    pub(super) fn is_writing(&self, group: RaftGroupId) -> bool {
+        self.piece.is_some_and(|piece| piece.key.0 == group && piece.deadline_ms.is_none())
+    }
+
+    /// Returns whether a node's replica is not known to lack what the local one lacks.
+    pub(crate) fn may_be_intact(&self, group: RaftGroupId, node: NodeId) -> bool {
+        self.of(group).any(|segment| !segment.failed.contains(&node))
+    }
+
+    /// Returns the piece in flight, if this response is for it.
+    fn take_answered(&mut self, group: RaftGroupId, id: u64, node: NodeId) -> Option<Piece> {
+        self.piece.take_if(|piece| {
+            (piece.key.0, piece.id, piece.source) == (group, id, node) && piece.deadline_ms.is_some()
+        })
+    }
+
+    /// Forgets a segment that is gone, or has turned out to be intact.
+    pub(super) fn forget(&mut self, context: &mut ShardContext, key: SegmentKey) {
+        if let Some(rebuild) = self.segments.remove(&key).and_then(|segment| segment.rebuild) {
+            context.start_job(JobOwner::Deleted, Job::File(rebuild.abandon()));
+        }
+    }
+
+    pub(super) fn forget_partition(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let keys: Vec<SegmentKey> = self.segments.keys().copied().filter(|key| key.0 == group).collect();
+        keys.into_iter().for_each(|key| self.forget(context, key));
+        self.replacing.take_if(|key| key.0 == group);
+    }
+}
+
+impl Storage {
+    /// Records the failed read of any job. Returns the partition if one of its segments is corrupt.
+    pub(crate) fn read_failed(
+        &mut self,
+        context: &ShardContext,
+        job: JobId,
+        error: &FilesError,
+    ) -> Option<RaftGroupId> {
+        let (FilesError::Damaged { path, .. } | FilesError::Read { path, .. }) = error else { return None };
+        if !error.is_corruption() || is_planted(Bug::CorruptionNotReported) {
+            return None;
+        }
+        // Clients retry, so most reports are about a partition that is already known.
+        let known = self.repairs.segments.keys().filter_map(|(group, _)| context.partitions.get(group));
+        let mut partitions = known.chain(context.partitions.values());
+        let (partition, bounds) =
+            partitions.find_map(|partition| Some((partition, partition.files.segment_of_file(path)?)))?;
+        let key = (partition.group, bounds.base_offset);
+        if self.repairs.repaired.is_some_and(|(repaired, newest)| repaired == key && job <= newest) {
+            return None;
+        }
+        self.repairs.segments.entry(key).or_insert_with(|| {
+            context.metrics.corrupt_segments.add(1);
+            tracing::error!(topic = &*partition.name.topic, partition = partition.name.index, %error, "reading a segment failed; it is repaired automatically if another replica has the records");
+            CorruptSegment { id: bounds.id, rebuild: None, tried: BTreeSet::new(), failed: BTreeSet::new(), failures: 0, retry_at_ms: 0, verified_from: key.1 }
+        });
+        Some(partition.group)
+    }
+
+    /// Starts the next step of a repair, if there is one.
+    pub(crate) fn proceed_repairs(&mut self, context: &mut ShardContext) {
+        let now_ms = context.now.mono_ms;
+        self.repairs.piece.take_if(|piece| piece.deadline_ms.is_some_and(|at_ms| at_ms <= now_ms));
+        if self.repairs.piece.is_some() || self.repairs.replacing.is_some() || !context.serves() {
+            return;
+        }
+        let Some((&key, segment)) =
+            self.repairs.segments.iter_mut().find(|(_, segment)| segment.retry_at_ms <= now_ms)
+        else {
+            return;
+        };
+        let partition = context.partitions.get(&key.0);
+        let Some(bounds) = partition
+            .and_then(|partition| partition.files.segment_bounds(key.1))
+            .filter(|bounds| bounds.id == segment.id)
+        else {
+            return self.repairs.forget(context, key);
+        };
+        // A mapping would hide a file that an operator has put back.
+        if let Some(partition) = partition.filter(|_| segment.is_stuck() && segment.tried.is_empty()) {
+            partition.files.reopen(key.1);
+            // DeleteRecords may have passed the corrupt batches.
+            if partition.log_start > segment.verified_from {
+                segment.verified_from = partition.log_start;
+                return self.scrub_up_to(context, key.0, bounds.next_offset);
+            }
+        }
+        if partition.is_some_and(|partition| partition.members.len() < 2) {
+            return segment.postpone(now_ms);
+        }
+        match segment.rebuild.as_ref().map(|rebuild| rebuild.next_index()) {
+            Some(Some(from)) => self.request_piece(context, key, from, bounds.compacted_to),
+            Some(None) => self.replace_segment(context, key),
+            None => self.begin_rebuild(context, key, &bounds),
+        }
+    }
+
+    /// Begins to rebuild a segment once recovery no longer depends on it, and otherwise brings that about.
+    fn begin_rebuild(&mut self, context: &mut ShardContext, key: SegmentKey, bounds: &SegmentBounds) {
+        let (group, base_offset) = key;
+        let (Some(partition), Some(segment)) =
+            (context.partitions.get_mut(&group), self.repairs.segments.get_mut(&key))
+        else {
+            return;
+        };
+        let written = partition.files.written();
+        if self.compactor.may_replace(group, base_offset) {
+            segment.rebuild = partition
+                .files
+                .rebuild(base_offset, partition.is_compacted() && context.snapshot.compacts)
+                .map(Box::new);
+            if segment.rebuild.is_some() {
+                return self.request_piece(context, key, *bounds.indexes.start(), bounds.compacted_to);
+            }
+        }
+        segment.retry_at_ms = context.now.mono_ms + crate::turn::PERIODIC_TASKS_EVERY_MS / 2;
+        if written.segment_base == base_offset {
+            partition.files.close_segment();
+            context.wal.take_ground(group);
+            self.write_behind.hurry(group);
+        } else if partition.files.synced().segment_base <= base_offset {
+            self.flush_soon(context, group, written.index);
+        } else if !self.compactor.awaits_checkpoint() {
+            self.checkpoint(context);
+        }
+    }
+
+    fn request_piece(
+        &mut self,
+        context: &mut ShardContext,
+        key: SegmentKey,
+        from: RaftIndex,
+        compacted_to: KafkaOffset,
+    ) {
+        let (group, id, now_ms) = (key.0, context.number(), context.now.mono_ms);
+        let (Some(partition), Some(segment)) =
+            (context.partitions.get(&group), self.repairs.segments.get_mut(&key))
+        else {
+            return;
+        };
+        let reachable = partition.members.iter().filter_map(|member| context.reachable(group, member.peer));
+        let others = reachable.filter(|node| {
+            !context.is_older_than(*node, SELF_REPAIR_FROM) && !context.fitness.silent.contains(node)
+        });
+        let untried = others.chain([context.node]).filter(|node| !segment.tried.contains(node));
+        let Some(source) = untried.min_by_key(|node| {
+            (*node == context.node, context.fitness.of(*node).impairment, segment.failed.contains(node))
+        }) else {
+            return segment.postpone(now_ms);
+        };
+        segment.tried.insert(source);
+        self.repairs.piece = Some(Piece { key, id, source, from, deadline_ms: Some(now_ms + RESPONSE_MS) });
+        let compacted_to = if source == context.node { KafkaOffset(0) } else { compacted_to };
+        send(context, source, group, &RepairMessage::Request { id, from, compacted_to });
+    }
+
+    /// Handles a message from any replica, including this one.
+    pub(crate) fn repair_message(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        group: RaftGroupId,
+        body: Bytes,
+    ) {
+        match RepairMessage::decode(body) {
+            Some(RepairMessage::Request { id, from, compacted_to }) => {
+                let mut files = context.partitions.get(&group).map(|partition| &partition.files);
+                if files.take_if(|files| files.compacted_to() < compacted_to).is_some() {
+                    self.compactor.request(group);
+                }
+                match files
+                    .filter(|_| self.repairs.supplying < SUPPLYING_MAX)
+                    .and_then(|files| files.read_entries(from, READ_BYTES_MAX))
+                {
+                    Some(job) => {
+                        self.repairs.supplying += 1;
+                        context.start_job(JobOwner::RepairSource { group, node, id }, Job::File(job));
+                    }
+                    None => send(context, node, group, &RepairMessage::Declined { id }),
+                }
+            }
+            Some(RepairMessage::Declined { id }) => _ = self.repairs.take_answered(group, id, node),
+            Some(RepairMessage::Response { id, batches }) => {
+                let Some(piece) = self.repairs.take_answered(group, id, node) else { return };
+                if let Some(rebuild) =
+                    self.repairs.segments.get_mut(&piece.key).and_then(|segment| segment.rebuild.take())
+                {
+                    self.repairs.piece = Some(Piece { deadline_ms: None, ..piece });
+                    context.start_job(
+                        JobOwner::Integrity,
+                        Job::Integrity(IntegrityJob(Work::Rebuild(rebuild, batches))),
+                    );
+                }
+            }
+            None => tracing::debug!(node = node.0, "dropped a malformed repair message"),
+        }
+    }
+
+    /// Sends the entries that were read for a repair.
+    pub(crate) fn repair_source_read(
+        &mut self,
+        context: &mut ShardContext,
+        node: NodeId,
+        group: RaftGroupId,
+        id: u64,
+        done: FileDone,
+    ) {
+        self.repairs.supplying -= 1;
+        let FileDone::Entries(entries) = done else { return };
+        let batches = entries
+            .into_iter()
+            .flatten()
+            .map(|entry| if entry.kind == EntryKind::Batch { entry.data } else { Bytes::new() });
+        send(context, node, group, &RepairMessage::Response { id, batches: batches.collect() });
+    }
+
+    pub(super) fn piece_written(
+        &mut self,
+        context: &mut ShardContext,
+        rebuild: Box<SegmentRebuild>,
+        result: Result<(), FilesError>,
+    ) {
+        let Some(Piece { key, source, from, .. }) = self.repairs.piece.take() else { return };
+        match (self.repairs.segments.get_mut(&key), result) {
+            (Some(segment), Ok(())) => {
+                if rebuild.next_index() == Some(from) {
+                    segment.failed.insert(source);
+                } else {
+                    (segment.tried, segment.failures) = (BTreeSet::new(), 0);
+                }
+                segment.rebuild = Some(rebuild);
+                return;
+            }
+            (Some(segment), Err(error)) => {
+                tracing::warn!(%error, "cannot write the repaired copy of a segment; retrying in a minute");
+                (segment.tried, segment.failures, segment.retry_at_ms) =
+                    (BTreeSet::new(), u32::MAX, context.now.mono_ms + 60_000);
+            }
+            (None, _) => {}
+        }
+        context.start_job(JobOwner::Deleted, Job::File(rebuild.abandon()));
+        self.delete_unused_files(context, key.0);
+    }
+
+    fn replace_segment(&mut self, context: &mut ShardContext, key: SegmentKey) {
+        let group = key.0;
+        if self.may_start(context, group)
+            && !self.deletions.blocks_writes(group)
+            && let Some(partition) = context.partitions.get_mut(&group)
+            && let Some(rebuild) =
+                self.repairs.segments.get_mut(&key).and_then(|segment| segment.rebuild.take())
+        {
+            match partition.files.replace(rebuild.finish(), context.now.mono_ms, 0) {
+                Ok(job) => {
+                    self.repairs.replacing = Some(key);
+                    self.start_file_job(context, group, job);
+                }
+                Err(discard) => context.start_job(JobOwner::Deleted, Job::File(*discard)),
+            }
+        }
+    }
+
+    /// Called when a repair or a compaction has replaced segments of a partition.
+    pub(super) fn finish_repair(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let Some(key) = self.repairs.replacing.take_if(|key| key.0 == group) else { return };
+        self.repairs.segments.remove(&key);
+        self.repairs.repaired = Some((key, JobId(context.next_number)));
+        self.resume_compaction(context, group);
+        context.metrics.repaired_segments.add(1);
+        if let Some(partition) = context.partitions.get(&group) {
+            tracing::info!(
+                topic = &*partition.name.topic,
+                partition = partition.name.index,
+                base_offset = key.1.0,
+                "repaired a corrupt segment"
+            );
+        }
+    }
+}
+
+fn send(context: &mut ShardContext, node: NodeId, group: RaftGroupId, message: &RepairMessage) {
+    context.tell(node, PeerMessage::Repair { group, body: message.encode() });
+}

@@ -1,0 +1,92 @@
+//! The messages with which a replica gets the batches of a corrupt segment from another replica. Pure.
+//!
+//! ```text
+//! request    0 | id u64 | first index u64 | compacted offset i64                           (little-endian)
+//! response   1 | id u64 | for each consecutive entry: length u32 (0 if it is no batch), batch
+//! declined   2 | id u64
+//! ```
+
+use bytes::{Buf, BufMut, Bytes};
+use chronik_wal::types::{KafkaOffset, RaftIndex};
+
+/// More entries than one read returns.
+const ENTRIES_MAX: usize = 65_536;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum RepairMessage {
+    /// The source must have compacted its log at least up to `compacted_to`.
+    Request { id: u64, from: RaftIndex, compacted_to: KafkaOffset },
+    /// Without entries, the source cannot read the first one.
+    Response { id: u64, batches: Vec<Bytes> },
+    /// The source may be intact, but is busy, has not compacted far enough, or has no such entry in its files.
+    Declined { id: u64 },
+}
+
+impl RepairMessage {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut body = Vec::new();
+        match self {
+            Self::Request { id, from, compacted_to } => {
+                body.put_u8(0);
+                body.put_u64_le(*id);
+                body.put_u64_le(from.0);
+                body.put_i64_le(compacted_to.0);
+            }
+            Self::Declined { id } => {
+                body.put_u8(2);
+                body.put_u64_le(*id);
+            }
+            Self::Response { id, batches } => {
+                body.put_u8(1);
+                body.put_u64_le(*id);
+                for batch in batches {
+                    body.put_u32_le(batch.len() as u32);
+                    body.put_slice(batch);
+                }
+            }
+        }
+        body.into()
+    }
+
+    pub(super) fn decode(mut body: Bytes) -> Option<Self> {
+        match (body.try_get_u8().ok()?, body.try_get_u64_le().ok()?) {
+            (0, id) => Some(Self::Request {
+                id,
+                from: RaftIndex(body.try_get_u64_le().ok()?),
+                compacted_to: KafkaOffset(body.try_get_i64_le().ok()?),
+            }),
+            (1, id) => {
+                let mut batches = Vec::new();
+                while body.has_remaining() && batches.len() < ENTRIES_MAX {
+                    let len = body.try_get_u32_le().ok()? as usize;
+                    batches.push((len <= body.len()).then(|| body.split_to(len))?);
+                }
+                Some(Self::Response { id, batches })
+            }
+            (2, id) => Some(Self::Declined { id }),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_round_trip_and_a_truncated_one_is_never_taken_for_the_whole() {
+        for message in [
+            RepairMessage::Declined { id: 5 },
+            RepairMessage::Request { id: 1, from: RaftIndex(2), compacted_to: KafkaOffset(3) },
+            RepairMessage::Response { id: 4, batches: vec!["one".into(), Bytes::new(), "two".into()] },
+        ] {
+            let body = message.encode();
+            for len in 0..=body.len() {
+                assert_eq!(
+                    RepairMessage::decode(body.slice(..len)).as_ref() == Some(&message),
+                    len == body.len()
+                );
+            }
+        }
+    }
+}

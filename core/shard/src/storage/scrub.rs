@@ -1,0 +1,284 @@
+//! The scrubber: verifies a shard's closed segments at a low rate, so that corruption is found while other replicas
+//! are intact. Also serves `topic scrub`. Failed reads reach `repair/` like those of any other job.
+//!
+//! Invariant: the background pass has one small read in flight, which the I/O scheduler paces.
+
+use std::collections::BTreeSet;
+
+use chronik_core_config::scrub::{scrub_interval_ms, scrub_rate};
+use chronik_core_health::scrub::ScrubProgress;
+use chronik_wal::partition::{FileDone, FilesError, READ_BYTES_MAX};
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::Storage;
+use super::integrity_job::{IntegrityJob, Work};
+use super::repair::SegmentKey;
+use super::scrub_position::ScrubPosition;
+use crate::context::ShardContext;
+use crate::message::{Call, Reply};
+use crate::partition::Partition;
+use crate::{Job, JobOwner, Timer};
+
+/// Size of one background read.
+const STEP_BYTES: usize = 256 << 10;
+/// A smaller read counts as this many bytes, which limits the number of disk operations.
+const STEP_BYTES_MIN: u64 = 32 << 10;
+/// A request is answered after this many bytes, well within its timeout.
+const REQUEST_BYTES: u64 = 16 << 20;
+
+/// Interval at which the position is saved, and at which a shard without closed segments looks for some.
+const SAVE_EVERY_MS: u64 = 10_000;
+
+/// A run of reads through one partition.
+#[derive(Debug)]
+pub(crate) struct Verification {
+    group: RaftGroupId,
+    requester: Requester,
+    progress: ScrubProgress,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Requester {
+    Background,
+    Client(Call),
+    /// A failed compaction or repair, which needs the replica verified up to this offset.
+    Storage(KafkaOffset),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Scrubber {
+    /// `None` until it is loaded.
+    position: Option<ScrubPosition>,
+    is_busy: bool,
+    /// When the last read began (monotonic ms), and its size.
+    last_step: (u64, u64),
+    saved_at_ms: u64,
+    idle_until_ms: u64,
+    /// The unrepairable segment that was saved in place of the position, so that a restart finds it again.
+    saved_corrupt: Option<SegmentKey>,
+    /// The corrupt segments that are being verified again from their start, with the offset reached so far.
+    rechecked: BTreeSet<(RaftGroupId, KafkaOffset, KafkaOffset)>,
+}
+
+/// Returns the first offset at or above `from` that a client can still read from this replica's files.
+fn readable_from(partition: &Partition, from: KafkaOffset) -> KafkaOffset {
+    from.max(partition.log_start).max(partition.files.start().base_offset)
+}
+
+impl Storage {
+    /// Starts the next background job, if one is due.
+    pub(crate) fn scrub_due(&mut self, context: &mut ShardContext) {
+        let (scrubber, now) = (&mut self.scrubber, context.now);
+        let rate = scrub_rate(&context.snapshot.layers).div_ceil(context.shard_count.into());
+        if scrubber.is_busy || rate == 0 || now.mono_ms < scrubber.idle_until_ms || !context.serves() {
+            return;
+        }
+        let corrupt =
+            self.repairs.segments.iter().find(|(_, segment)| segment.is_stuck()).map(|(key, _)| *key);
+        let is_outdated = corrupt != scrubber.saved_corrupt;
+        let due_ms = scrubber.last_step.0 + scrubber.last_step.1 * 1_000 / rate;
+        if now.mono_ms < due_ms && !is_outdated {
+            return context.set_timer(due_ms, Timer::Scrub);
+        }
+        let mut position = scrubber.position.unwrap_or_default();
+        let rested_ms = now.wall_ms.abs_diff(position.completed_ms);
+        if !is_outdated
+            && position.started_ms == 0
+            && position.completed_ms > 0
+            && rested_ms < scrub_interval_ms(&context.snapshot.layers)
+        {
+            return;
+        }
+        let next = context.partitions.range(position.group..).find_map(|(group, partition)| {
+            let from = readable_from(
+                partition,
+                if *group == position.group { position.offset } else { KafkaOffset(0) },
+            );
+            partition.files.is_in_older_segment(from).then_some((*group, from))
+        });
+        let path = context.store.data_dir.with_file_name("scrub").join(context.id.0.to_string());
+        let save = |next: ScrubPosition| {
+            let saved = corrupt.map_or(next, |(group, offset)| ScrubPosition {
+                group,
+                offset,
+                started_ms: now.wall_ms,
+                ..next
+            });
+            Work::SavePosition { path: path.clone(), saved, next }
+        };
+        scrubber.saved_corrupt = corrupt;
+        let work = match next {
+            _ if is_outdated => save(position),
+            None if position.started_ms == 0 && position.group == RaftGroupId::default() => {
+                scrubber.idle_until_ms = now.mono_ms + SAVE_EVERY_MS;
+                return;
+            }
+            None => save(ScrubPosition { completed_ms: now.wall_ms, ..ScrubPosition::default() }),
+            Some(_) if scrubber.position.is_none() => Work::LoadPosition(path.clone()),
+            Some(_) if now.mono_ms >= scrubber.saved_at_ms + SAVE_EVERY_MS => save(position),
+            Some((group, from)) => {
+                position.started_ms =
+                    if position.started_ms == 0 { now.wall_ms } else { position.started_ms };
+                (scrubber.position, scrubber.is_busy, scrubber.last_step.0) =
+                    (Some(position), true, now.mono_ms);
+                return self.begin_verification(context, group, from, Requester::Background);
+            }
+        };
+        scrubber.is_busy = true;
+        context.start_job(JobOwner::Integrity, Job::Integrity(IntegrityJob(work)));
+    }
+
+    pub(super) fn scrub_position_stored(&mut self, context: &mut ShardContext, position: ScrubPosition) {
+        (self.scrubber.position, self.scrubber.is_busy) = (Some(position), false);
+        self.scrubber.saved_at_ms = context.now.mono_ms;
+        let ahead = context.partitions.range(position.group..).filter(|_| position.started_ms > 0);
+        let closed_bytes = ahead.map(|(group, partition)| {
+            let (within, after) = partition.files.bytes_around(if *group == position.group {
+                position.offset
+            } else {
+                KafkaOffset(0)
+            });
+            (within + after).saturating_sub(partition.files.written().position)
+        });
+        context.metrics.scrub_remaining_bytes.set(closed_bytes.sum());
+        context.metrics.scrub_completed_s.set(position.completed_ms.unsigned_abs() / 1_000);
+        self.scrub_due(context);
+    }
+
+    /// Verifies the next part of a replica for a client, including the active segment.
+    pub(crate) fn scrub_requested(
+        &mut self,
+        context: &mut ShardContext,
+        call: Call,
+        group: RaftGroupId,
+        from: KafkaOffset,
+    ) {
+        self.begin_verification(context, group, from, Requester::Client(call));
+    }
+
+    /// Verifies a replica from its log start, without the rate limit.
+    pub(super) fn scrub_up_to(&mut self, context: &mut ShardContext, group: RaftGroupId, end: KafkaOffset) {
+        self.begin_verification(context, group, KafkaOffset(0), Requester::Storage(end));
+    }
+
+    fn begin_verification(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        from: KafkaOffset,
+        requester: Requester,
+    ) {
+        let mut progress = ScrubProgress::default();
+        progress.next_offset = from.0;
+        self.verify_next(context, Box::new(Verification { group, requester, progress }));
+    }
+
+    fn verify_next(&mut self, context: &mut ShardContext, mut run: Box<Verification>) {
+        let Some(partition) = context.partitions.get(&run.group).filter(|_| context.serves()) else {
+            run.progress.errors.push("the replica is offline".to_owned());
+            return self.end_verification(context, *run);
+        };
+        let from = readable_from(partition, KafkaOffset(run.progress.next_offset));
+        (run.progress.next_offset, run.progress.end_offset) =
+            (from.0, partition.files.written().next_offset.0);
+        let bytes = if matches!(run.requester, Requester::Background) { STEP_BYTES } else { READ_BYTES_MAX };
+        match partition.files.verify(from, bytes) {
+            Some(job) => context.start_job(JobOwner::Verify(run), Job::File(job)),
+            None => {
+                run.progress.next_offset = from.0.max(run.progress.end_offset);
+                self.end_verification(context, *run);
+            }
+        }
+    }
+
+    pub(crate) fn verified(
+        &mut self,
+        context: &mut ShardContext,
+        mut run: Box<Verification>,
+        done: FileDone,
+    ) {
+        let FileDone::Read(result) = done else { return };
+        let from = KafkaOffset(run.progress.next_offset);
+        match result {
+            Ok(read) => {
+                context.metrics.scrubbed_bytes.add(read.data.len() as u64);
+                run.progress.bytes += read.data.len() as u64;
+                let next = if read.left_bytes == 0 { read.segment_end } else { read.next_offset };
+                run.progress.next_offset = next.0.max(from.0 + 1);
+                self.recheck_corrupt(context, run.group, from, next);
+            }
+            // The segment was deleted or compacted meanwhile.
+            Err(FilesError::Gone { .. }) => {}
+            Err(error) => {
+                if !error.is_corruption() {
+                    tracing::warn!(%error, "cannot verify a segment");
+                }
+                let bounds = context
+                    .partitions
+                    .get(&run.group)
+                    .and_then(|partition| partition.files.segment_bounds(from));
+                run.progress.next_offset = bounds.map_or(from.0 + 1, |bounds| bounds.next_offset.0);
+                run.progress.errors.push(match error {
+                    FilesError::Damaged { path, position, what } => {
+                        format!("{}: corrupt at byte {position}: {what}", path.display())
+                    }
+                    error => error.to_string(),
+                });
+            }
+        }
+        match run.requester {
+            Requester::Client(_) if run.progress.bytes < REQUEST_BYTES && run.progress.errors.is_empty() => {
+                self.verify_next(context, run)
+            }
+            Requester::Storage(end) if run.progress.next_offset < end.0 => self.verify_next(context, run),
+            _ => self.end_verification(context, *run),
+        }
+    }
+
+    /// Clears the report on a segment once all of it has verified again, because its file was put back.
+    fn recheck_corrupt(
+        &mut self,
+        context: &mut ShardContext,
+        group: RaftGroupId,
+        from: KafkaOffset,
+        next: KafkaOffset,
+    ) {
+        let (rechecked, corrupt) = (&mut self.scrubber.rechecked, &self.repairs.segments);
+        rechecked.retain(|(group, base_offset, _)| corrupt.contains_key(&(*group, *base_offset)));
+        let Some(partition) = context.partitions.get(&group) else { return };
+        let Some(bounds) = partition.files.segment_bounds(from) else { return };
+        let key = (group, bounds.base_offset);
+        let is_unbroken = rechecked.remove(&(group, key.1, from)) || from == readable_from(partition, key.1);
+        if !is_unbroken || !corrupt.get(&key).is_some_and(|segment| segment.is_stuck()) {
+            return;
+        }
+        if next < bounds.next_offset {
+            rechecked.insert((group, key.1, next));
+        } else {
+            tracing::info!(
+                topic = &*partition.name.topic,
+                partition = partition.name.index,
+                base_offset = key.1.0,
+                "a segment that was corrupt is intact again"
+            );
+            partition.files.reopen(key.1);
+            self.repairs.forget(context, key);
+            self.resume_compaction(context, group);
+        }
+    }
+
+    fn end_verification(&mut self, context: &mut ShardContext, run: Verification) {
+        match run.requester {
+            Requester::Client(call) => context.reply(call, Reply::Scrubbed(run.progress)),
+            Requester::Storage(_) => {}
+            Requester::Background => {
+                let scrubber = &mut self.scrubber;
+                let (group, offset) = (run.group, KafkaOffset(run.progress.next_offset));
+                scrubber.position =
+                    scrubber.position.map(|position| ScrubPosition { group, offset, ..position });
+                (scrubber.is_busy, scrubber.last_step.1) = (false, run.progress.bytes.max(STEP_BYTES_MIN));
+                context.set_timer(context.now.mono_ms + 1, Timer::Scrub);
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Tests of nodes whose disk hangs.
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::records::BatchBuilder;
+use chronik_wal::types::{NodeId, RaftGroupId};
+
+use super::*;
+use crate::message::*;
+
+fn send(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> Call {
+    let mut builder = BatchBuilder::new();
+    builder.push(WALL_MS, None, Some(b"value"));
+    cluster.ask_produce(node, group, builder.build().unwrap(), Acks::All)
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_resigns_and_returns_after_it_has_recovered() {
+    let (mut cluster, group, leader) = Cluster::led();
+    cluster.advance(2_000);
+    cluster[leader].hold_turns = true;
+    let call = send(&mut cluster, leader, group);
+    cluster.advance(6_000);
+    assert_eq!(cluster.produced(leader, call).unwrap().error, ErrorCode::NotLeaderOrFollower);
+    assert!(cluster.leader(group) != leader && cluster.leader(RaftGroupId::METADATA) != leader);
+    assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.contains(&NodeId(leader))));
+    cluster[leader].hold_turns = false;
+    cluster.advance(13_000);
+    assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.is_empty()));
+    assert_ne!(cluster.leader(group), leader);
+    cluster.wait_until("leadership returns", |cluster| cluster.leader_now(group) == Some(leader));
+}
+
+#[test]
+fn nothing_moves_while_a_majority_of_the_disks_hangs() {
+    for hung_followers in 1..=2 {
+        let (mut cluster, group, leader) = Cluster::led();
+        cluster.advance(2_000);
+        let before = cluster[leader].shard.driver().leadership(group);
+        for node in cluster.others(leader).into_iter().take(hung_followers).chain([leader]) {
+            cluster[node].hold_turns = true;
+        }
+        send(&mut cluster, leader, group);
+        cluster.advance(20_000);
+        assert!(cluster.nodes.iter().all(|rig| rig.shard.context.snapshot.fenced.is_empty()));
+        cluster.nodes.iter_mut().for_each(|rig| rig.hold_turns = false);
+        cluster.advance(20_000);
+        assert_eq!(cluster[leader].shard.driver().leadership(group), before);
+    }
+}
+
+#[test]
+fn a_follower_that_lags_causes_a_bounded_number_of_messages_and_none_to_the_other() {
+    let mut cluster = Cluster::new();
+    cluster.topic(TOPIC, 900, &[]);
+    cluster[3].hold_turns = true;
+    for partition in 0..900 {
+        let group = cluster[1].group(TOPIC, partition);
+        let leader = cluster.leader(group);
+        send(&mut cluster, leader, group);
+    }
+    cluster.advance(7_000);
+    let counts = std::rc::Rc::new(std::cell::RefCell::new([0; 4]));
+    let counted = counts.clone();
+    cluster.lose = Some(Box::new(move |from, to, message| {
+        if let (NodeId(1), PeerMessage::Heartbeats(list)) = (from, message) {
+            counted.borrow_mut()[to.0 as usize] += list.len();
+        }
+        false
+    }));
+    cluster.advance(600);
+    assert_eq!(*counts.borrow(), [0, 0, 0, 10 * 128]);
+}
+
+#[test]
+fn a_partition_that_cannot_leave_a_hung_disk_does_not_keep_requests_waiting() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic_of(TOPIC, 1, 1, &[]);
+    let leader = cluster.leader(group);
+    cluster.advance(2_000);
+    cluster[leader].hold_turns = true;
+    for (wait_ms, error) in [(7_000, ErrorCode::RequestTimedOut), (10, ErrorCode::KafkaStorageError)] {
+        let call = send(&mut cluster, leader, group);
+        cluster.advance(wait_ms);
+        assert_eq!(cluster.produced(leader, call).unwrap().error, error);
+    }
+}

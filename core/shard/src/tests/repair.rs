@@ -1,0 +1,215 @@
+//! Tests of the repair of corrupt segments, and of the scrubber.
+
+use std::path::PathBuf;
+
+use chronik_core_health::Kind;
+use chronik_net_codec::ErrorCode;
+use chronik_wal::disk::{Disk, OpenMode};
+use chronik_wal::records::BatchBuilder;
+use chronik_wal::types::{KafkaOffset, RaftGroupId};
+
+use super::*;
+use crate::message::*;
+
+/// Creates a partition with four segments of three batches, which are no longer in memory.
+fn filled(scrub_rate: &str, configs: &[(&str, &str)]) -> (Cluster, RaftGroupId) {
+    let mut setup = Setup::default();
+    setup.configs.insert("log.scrub.bytes.per.second".to_owned(), scrub_rate.to_owned());
+    setup.configs.insert("log.scrub.interval.ms".to_owned(), "1000".to_owned());
+    let mut cluster = Cluster::with(&setup);
+    let group = cluster.topic(TOPIC, 1, &[&[("segment.ms", "2500")], configs].concat());
+    let leader = cluster.leader(group);
+    for number in 0..12u8 {
+        let mut builder = BatchBuilder::new();
+        builder.push(WALL_MS + 1_000 * i64::from(number), Some(&[number / 2]), Some(&[number; 5_000]));
+        assert_eq!(
+            cluster.produce(leader, group, builder.build().unwrap(), Acks::All).error,
+            ErrorCode::None
+        );
+    }
+    cluster.advance(3_000);
+    for rig in &mut cluster.nodes {
+        rig.checkpoint(group);
+        let context = &mut rig.shard.context;
+        context.driver.evict_to(group, context.partitions[&group].applied);
+    }
+    (cluster, group)
+}
+
+fn segments(rig: &Rig) -> Vec<(PathBuf, Vec<u8>)> {
+    let is_segment = |path: &PathBuf| {
+        path.extension().is_some_and(|one| one == "log")
+            && path.parent().unwrap().ends_with(format!("{TOPIC}-0"))
+    };
+    let all = rig
+        .disk
+        .files()
+        .into_iter()
+        .filter(is_segment)
+        .map(|path| (path.clone(), rig.disk.contents(&path).unwrap()));
+    all.filter(|(_, contents)| !contents.is_empty()).collect()
+}
+
+fn reports(rig: &Rig, kind: Kind) -> bool {
+    rig.shard.conditions().iter().any(|condition| condition.is(kind))
+}
+
+/// Returns the number of corrupt segments.
+fn scrub(cluster: &mut Cluster, node: i32, group: RaftGroupId) -> usize {
+    let (mut from, mut errors) = (0, 0);
+    while from < 12 {
+        let Reply::Scrubbed(progress) =
+            cluster.answer(node, Request::Scrub { group, from: KafkaOffset(from) })
+        else {
+            panic!("another reply")
+        };
+        (from, errors) = (progress.next_offset, errors + progress.errors.len());
+    }
+    errors
+}
+
+#[test]
+fn a_failed_fetch_moves_the_leader_and_repairs_a_closed_or_active_segment() {
+    for (segment, is_removed) in [(1, false), (1, true), (3, false), (3, true)] {
+        let (mut cluster, group) = filled("0", &[]);
+        let leader = cluster.leader(group);
+        let before = segments(&cluster[leader]);
+        match is_removed {
+            true => cluster[leader].disk.remove_file(&before[segment].0).unwrap(),
+            false => cluster[leader].disk.flip_bit(&before[segment].0, 100, 0),
+        }
+        assert_eq!(cluster.fetch(leader, group, 3 * segment as i64).error, ErrorCode::KafkaStorageError);
+        assert_ne!(cluster.leader(group), leader);
+        assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
+        cluster.wait_until("the segment is repaired", |cluster| {
+            cluster[leader].shard.metrics().repaired_segments.get() == 1
+        });
+        cluster.kill(leader, true);
+        cluster.restart(leader);
+        assert!(segments(&cluster[leader]) == before && cluster[leader].shard.context.damaged.is_empty());
+    }
+}
+
+#[test]
+fn the_scrubber_finds_a_flip_in_every_byte_of_a_header_and_each_lost_file() {
+    let (mut cluster, group) = filled("1000000", &[]);
+    cluster.advance(10_000);
+    let before = segments(&cluster[2]);
+    let path = &before[1].0;
+    for case in 0..68 {
+        let disk = &cluster[2].disk;
+        match case {
+            64 => disk.remove_file(path).unwrap(),
+            65 => disk.remove_file(&path.with_extension("raft")).unwrap(),
+            66 => disk.flip_bit(&path.with_extension("raft"), 30, 1),
+            67 => disk.open(path, OpenMode::ReadWrite).unwrap().set_len(6_000).unwrap(),
+            position => disk.flip_bit(path, position + position % 3 * before[1].1.len() as u64 / 3, 2),
+        }
+        cluster.wait_until(&format!("case {case} is repaired"), |cluster| {
+            cluster[2].shard.metrics().repaired_segments.get() == case + 1
+        });
+        assert!(segments(&cluster[2]) == before, "case {case}");
+    }
+    assert_eq!(scrub(&mut cluster, 2, group), 0);
+}
+
+#[test]
+fn replicas_that_are_all_corrupt_in_different_batches_recover() {
+    for places in [
+        [(0, 100), (1, 100), (3, 100)],
+        [(1, 100), (1, 6_000), (1, 12_000)],
+        [(3, 100), (3, 100), (3, 6_000)],
+    ] {
+        let (mut cluster, group) = filled("0", &[]);
+        let before = segments(&cluster[1]);
+        for (node, (segment, position)) in (1..).zip(places) {
+            cluster[node].disk.flip_bit(&before[segment].0, position, 0);
+        }
+        (1..=3).for_each(|node| _ = scrub(&mut cluster, node, group));
+        cluster.wait_until("all are repaired", |cluster| {
+            cluster.nodes.iter().all(|rig| segments(rig) == before)
+        });
+        cluster.kill(3, true);
+        cluster.restart(3);
+        let leader = cluster.leader(group);
+        let mut builder = BatchBuilder::new();
+        builder.push(WALL_MS, None, None);
+        cluster.produce(leader, group, builder.build().unwrap(), Acks::All);
+        cluster.wait_until("the restarted replica follows", |cluster| cluster.high_watermark(3, group) == 13);
+    }
+}
+
+#[test]
+fn a_batch_that_is_corrupt_everywhere_is_kept_and_reported_without_moving_the_leader_again() {
+    let (mut cluster, group) = filled("0", &[]);
+    let path = segments(&cluster[1])[1].0.clone();
+    cluster.nodes.iter().for_each(|rig| rig.disk.flip_bit(&path, 6_000, 0));
+    let corrupt = segments(&cluster[1]);
+    let terms = [(); 2].map(|()| {
+        for _ in 0..20 {
+            let leader = cluster.leader(group);
+            assert_ne!(cluster.fetch(leader, group, 4).error, ErrorCode::None);
+            cluster.advance(1_000);
+        }
+        cluster[1].shard.driver().leadership(group)
+    });
+    assert_eq!(terms[0], terms[1]);
+    assert!(
+        cluster.nodes.iter().all(|rig| segments(rig) == corrupt && reports(rig, Kind::SegmentUnrepairable))
+    );
+    cluster[2].disk.flip_bit(&path, 6_000, 0);
+    cluster.wait_until("one restored file repairs all", |cluster| {
+        cluster.nodes.iter().all(|rig| rig.shard.conditions().iter().count() == 0)
+    });
+    assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
+}
+
+#[test]
+fn an_unrepairable_segment_is_found_again_after_a_restart() {
+    // At this rate, a pass from the start would reach the segment only after a minute.
+    let (mut cluster, group) = filled("1024", &[]);
+    let path = segments(&cluster[1])[2].0.clone();
+    cluster.nodes.iter().for_each(|rig| rig.disk.flip_bit(&path, 6_000, 0));
+    assert_eq!(scrub(&mut cluster, 2, group), 1);
+    cluster.advance(15_000);
+    cluster.kill(2, true);
+    cluster.restart_process(2);
+    cluster.wait_until("it is reported", |cluster| reports(&cluster[2], Kind::SegmentUnrepairable));
+}
+
+#[test]
+fn a_segment_is_repaired_from_a_replica_that_has_compacted_it() {
+    for (segment, wait_ms) in [(0, 0), (1, 0), (0, 30_000)] {
+        let (mut cluster, group) =
+            filled("0", &[("cleanup.policy", "compact"), ("min.compaction.lag.ms", "0")]);
+        cluster.advance(wait_ms);
+        let leader = cluster.leader(group);
+        let path = segments(&cluster[leader])[segment].0.clone();
+        cluster[leader].disk.flip_bit(&path, 200, 0);
+        cluster[leader].hold_jobs = true;
+        cluster.advance(20_000);
+        cluster[leader].hold_jobs = false;
+        scrub(&mut cluster, leader, group);
+        cluster.advance(40_000);
+        assert_eq!(
+            (cluster.leader(group), cluster[leader].shard.metrics().repaired_segments.get()),
+            (leader, 1)
+        );
+        assert_eq!(cluster.read_all(group, 0), [1, 3, 5, 7, 8, 9, 10, 11]);
+    }
+}
+
+#[test]
+fn the_scrubber_keeps_its_rate_and_resumes_after_a_restart() {
+    // Each segment counts as 32 KiB, and therefore takes 16 s.
+    let (mut cluster, _) = filled("2048", &[]);
+    let segment_bytes = segments(&cluster[2])[0].1.len() as u64;
+    cluster.advance(30_000);
+    assert_eq!(cluster[2].shard.metrics().scrubbed_bytes.get(), 2 * segment_bytes);
+    cluster.kill(2, true);
+    cluster.restart_process(2);
+    while cluster[2].shard.metrics().scrub_completed_s.get() == 0 {
+        assert!(cluster[2].shard.metrics().scrubbed_bytes.get() <= 2 * segment_bytes);
+        cluster.advance(500);
+    }
+}

@@ -1,0 +1,68 @@
+//! Collects the health conditions of a node (core/docs/health.md): those of its shards, and those of the parts that
+//! run outside the shards. Pure; used by the admin endpoint and by the report for consoles and commands.
+
+use chronik_core_health::{Conditions, Kind};
+
+use crate::metadata::mirror::Phase;
+use crate::metadata::snapshot::Snapshot;
+use crate::mirror::status::NodeStatus;
+use crate::shard::TieringFigures;
+use crate::shard::report::Totals;
+
+/// What a node knows about itself.
+pub(crate) struct NodeState<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    /// The totals of the shards that have responded.
+    pub(crate) shards: Vec<&'a Totals>,
+    pub(crate) mirrors: NodeStatus,
+    pub(crate) store_url: Option<&'a str>,
+    /// Whether the store's address, its errors and the partitions that wait for it may be named.
+    pub(crate) shows_store_details: bool,
+    pub(crate) has_stale_acls: bool,
+}
+
+impl NodeState<'_> {
+    pub(crate) fn conditions(&self) -> Conditions {
+        let (mut found, node) = (Conditions::default(), self.snapshot.node.0);
+        self.shards.iter().for_each(|shard| found.merge(&shard.conditions));
+        if self.shards.len() < self.snapshot.shard_count.into() {
+            found.add(Kind::ShardUnresponsive, node, &format!("a shard of node {node} does not respond"));
+        }
+        if self.has_stale_acls {
+            found.add(Kind::AclsStale, node, STALE_ACLS);
+        }
+        let (topics, sources) = (&self.mirrors.topics, &self.mirrors.sources);
+        let failed = topics.values().filter(|topic| topic.mirror.phase == Phase::Failed).count();
+        if failed > 0 {
+            found.add(
+                Kind::MirrorFailed,
+                node,
+                &format!("failed mirror topics: {failed}; see `mirror status`"),
+            );
+        }
+        let is_stalled = topics.values().filter(|topic| topic.mirror.phase.is_copying()).any(|topic| {
+            sources.get(&topic.mirror.source).is_none_or(|source| !source.errors.is_empty())
+                || topic.partitions.iter().any(|partition| partition.error.is_some())
+        });
+        if is_stalled {
+            found.add(
+                Kind::MirrorStalled,
+                node,
+                "this node cannot copy from a source of mirror topics; see `mirror status`",
+            );
+        }
+        let figures: Vec<_> = self.shards.iter().filter_map(|shard| shard.tiering.as_ref()).collect();
+        let of_store = match self.store_url {
+            Some(url) => TieringFigures::warnings(url, &figures, self.shows_store_details),
+            None => Vec::from_iter(
+                self.snapshot
+                    .topic_in_store()
+                    .map(|_| "a topic is tiered, but this node has no store.url".to_owned()),
+            ),
+        };
+        of_store.iter().for_each(|warning| found.add(Kind::StoreProblem, node, warning));
+        found
+    }
+}
+
+pub(crate) const STALE_ACLS: &str = "only super users are served until a majority confirms that this node's ACLs and credentials are up to date";
