@@ -91,16 +91,17 @@ fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
     let mut connection = broker.connect();
     create(&mut connection, "rolled", 1, &[("segment.bytes", "1048576")]);
     let value = vec![b'v'; 100_000];
+    let data = broker.data_dir().join("data");
+    let snapshots = || all_files(&data, "rolled-0", ".snapshot");
     for n in 0..40 {
         let batch = records::idempotent_batch(4711, 0, n, &[&value]);
         let answer = connection.produce("rolled", 0, batch).expect("a response");
         assert_eq!(answer.error, chronik_net::codec::ErrorCode::None);
+        // Ten batches fill a segment. Rolls that are written at the same high watermark would share a snapshot.
+        eventually("the rolled segments have producer snapshots", Duration::from_secs(15), || {
+            n < 10 || snapshots().len() >= n as usize / 10
+        });
     }
-    let data = broker.data_dir().join("data");
-    let snapshots = || all_files(&data, "rolled-0", ".snapshot");
-    eventually("the rolled segments have producer snapshots", Duration::from_secs(15), || {
-        snapshots().len() >= 3
-    });
     broker.stop_cleanly();
     let segments = all_files(&data, "rolled-0", ".log");
     assert!(segments.len() >= 3, "4 MB must fill at least three segments of 1 MiB: {segments:?}");
