@@ -64,7 +64,7 @@ mod tests {
             completed_ms: 5,
         };
         position.save(&disk, path).unwrap();
-        assert_eq!(disk.contents(path).unwrap(), b"1 7 80 900 5\n");
+        assert_eq!(disk.contents(path).unwrap(), include_bytes!("../../../../tests/fixtures/6936162.scrub"));
         assert_eq!(ScrubPosition::load(&disk, path), Some(position));
         for text in ["", "2 7 80 900 5\n", "1 7 80\n", "1 7 -80 900 5\n", "1 x 80 900 5\n"] {
             disk.plant(path, text.into());
