@@ -99,7 +99,7 @@ fn kafka_dump_log_reads_rolled_segments_and_snapshots() {
         assert_eq!(answer.error, chronik_net::codec::ErrorCode::None);
         // Ten batches fill a segment. Rolls that are written at the same high watermark would share a snapshot.
         eventually("the rolled segments have producer snapshots", Duration::from_secs(15), || {
-            n < 10 || snapshots().len() >= n as usize / 10
+            n < 10 || data.exists() && snapshots().len() >= n as usize / 10
         });
     }
     broker.stop_cleanly();
