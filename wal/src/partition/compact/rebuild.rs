@@ -1,4 +1,4 @@
-//! Writes a corrupt segment anew from verified batches, which may come from any replica. The result replaces the
+//! Rebuilds a corrupt segment from verified batches, which may come from any replica. The result replaces the
 //! segment as a compacted one does. The state moves into a job for each step.
 //!
 //! Invariants: terms and non-batch entries come from memory. The new segment has the same offsets and Raft indexes
@@ -89,7 +89,7 @@ impl PartitionLog {
     }
 }
 
-/// A segment that is being written anew.
+/// A segment that is being rebuilt.
 pub struct SegmentRebuild {
     old: SegmentView,
     limits: FileLimits,

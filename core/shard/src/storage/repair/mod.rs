@@ -1,7 +1,7 @@
 //! Repairs the segments that a reader or the scrubber finds corrupt while the node runs (core/docs/repair.md).
 //!
 //! ```text
-//! a read fails ─▶ the segment is closed and checkpointed ─▶ written anew, 1 MiB at a time ─▶ replaces the old one
+//! a read fails ─▶ the segment is closed and checkpointed ─▶ rebuilt, 1 MiB at a time ─▶ replaces the old one
 //! ```
 //! Each piece comes from the first replica that can read it, with this one as the last resort. A segment is
 //! therefore repaired as long as each of its batches is intact somewhere.
