@@ -82,6 +82,11 @@ impl TurnDevice for WalWriter {
         let mut placed_into = Vec::with_capacity(runs.len());
         for run in &runs {
             let file = self.placed_file(&run[0].file).await;
+            // The WAL has no copy of these blocks, so they would be lost with the handle.
+            let file = file.and_then(|file| match file.is_unlinked() {
+                true => Err(io::Error::other("another program has removed or replaced the file")),
+                false => Ok(file),
+            });
             placed_into.push(file.map_err(WalError::io(OPENING, &run[0].file.path))?);
         }
         let bytes = self.encode(turn, &runs).await.map_err(WalError::io(WRITE, path))?;

@@ -51,6 +51,12 @@ impl DirectFile {
         Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::Dsync)))
     }
 
+    /// Returns whether the file has lost its last name. Needs no disk access.
+    #[must_use]
+    pub fn is_unlinked(&self) -> bool {
+        rustix::fs::fstat(&*self.0).is_ok_and(|status| status.st_nlink == 0)
+    }
+
     /// Starts a sync that makes all completed writes durable.
     pub fn sync(&self) -> Begun {
         Begun(Step::Sync(file::sync(&self.0)))

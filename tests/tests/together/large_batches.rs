@@ -79,6 +79,31 @@ fn large_batches_are_written_once_and_outlive_a_kill() {
 }
 
 #[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn no_acknowledged_batch_is_lost_if_its_file_is_replaced_by_a_copy() {
+    let _machine = lock::machine_shared();
+    let mut broker = Broker::start_with("large-replaced", Options::default().shards(1));
+    let mut connection = broker.connect();
+    create(&mut connection, "other", 1, &[]);
+    create(&mut connection, TOPIC, 1, &[]);
+    (0..BEFORE).for_each(|number| produce(&mut connection, "other", number));
+    (0..20).for_each(|number| produce(&mut connection, TOPIC, number));
+    let path = broker.first_segment(TOPIC, 0);
+    std::fs::copy(&path, path.with_extension("copy")).unwrap();
+    std::fs::rename(path.with_extension("copy"), &path).unwrap();
+    let is_acknowledged = |number: &u64| {
+        connection
+            .produce(TOPIC, 0, batch(&[&value(*number)]))
+            .is_ok_and(|answer| answer.error == ErrorCode::None)
+    };
+    let count = 20 + (20..23).take_while(is_acknowledged).count();
+    broker.kill();
+    broker.restart();
+    let stored = read_all(&mut broker.connect(), TOPIC, 0).unwrap().len();
+    check(&broker, TOPIC, stored.max(count) as u64);
+}
+
+#[test]
 fn stored_directory_with_directly_written_batches_opens_intact() {
     let _machine = lock::machine_shared();
     let directory = paths::scratch("stored-places");

@@ -19,6 +19,7 @@ use std::sync::Arc;
 mod aligned;
 pub(crate) mod destroy;
 mod direct;
+mod file_id;
 mod guarded_mapping;
 mod origins;
 pub mod os;
@@ -30,6 +31,7 @@ pub mod uring;
 mod yielding;
 
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
+pub use file_id::FileId;
 pub use origins::origin_of;
 pub use os::OsDisk;
 pub use patient::{RetryOnEmfile, lacks_descriptor};
@@ -139,13 +141,11 @@ pub trait DiskFile: Send + Sync {
     /// Makes everything written so far, and the length, durable.
     fn fdatasync(&self) -> io::Result<()>;
 
-    /// Returns whether the file has lost its last name since it was opened.
-    ///
-    /// # Errors
-    /// If the file's metadata cannot be read.
-    fn is_unlinked(&self) -> io::Result<bool> {
-        Ok(false)
+    /// Returns the file's identity, or `None` if it is not a file of the operating system.
+    fn id(&self) -> io::Result<Option<FileId>> {
+        Ok(None)
     }
+
     /// Maps the first `len` bytes for reading. `len` may exceed the file's length. Bytes written later appear
     /// in the mapping, and bytes beyond the end of the file must not be accessed until they are written.
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>>;

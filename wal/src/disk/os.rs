@@ -316,8 +316,8 @@ impl DiskFile for OsFile {
         self.has_no_reader(1)
     }
 
-    fn is_unlinked(&self) -> io::Result<bool> {
-        Ok(std::os::unix::fs::MetadataExt::nlink(&self.file.metadata()?) == 0)
+    fn id(&self) -> io::Result<Option<super::FileId>> {
+        Ok(Some(super::FileId::of(&self.file.metadata()?)))
     }
 
     fn is_unreachable(&self) -> io::Result<bool> {

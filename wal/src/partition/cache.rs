@@ -174,8 +174,15 @@ impl FileCache {
         if let Some(Held::File(file)) = self.get(key) {
             return Ok(file);
         }
+        let is_writer = mode != OpenMode::Read;
+        if is_writer {
+            files.check_name(part)?;
+        }
         let file = disk.open(&files.path(part), mode)?;
         not_replaced(files)?;
+        if is_writer {
+            files.track(part, &*file)?;
+        }
         self.put(files, key, Held::File(Arc::clone(&file)));
         Ok(file)
     }

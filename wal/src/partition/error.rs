@@ -100,6 +100,12 @@ impl FilesError {
         }
     }
 
+    /// Whether a write failed because another program has removed or replaced a file or its directory.
+    #[must_use]
+    pub fn is_displaced(&self) -> bool {
+        matches!(self, Self::Fatal { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+
     /// Converts the I/O error of a call that modifies the disk.
     pub(super) fn write(path: &Path, doing: &'static str, source: io::Error) -> Self {
         match source.kind() {

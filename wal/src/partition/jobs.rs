@@ -213,14 +213,16 @@ impl SyncJob {
     fn run(self, disk: &dyn Disk) -> Result<(), FilesError> {
         for (files, part) in &self.files {
             let path = files.path(*part);
-            let file = self.cache.syncer(disk, files, *part);
+            let file = match self.cache.syncer(disk, files, *part) {
+                // Startup rebuilds an index.
+                Err(error) if *part == Part::Index && error.kind() == std::io::ErrorKind::NotFound => {
+                    continue;
+                }
+                file => file,
+            };
             let synced = file.and_then(|file| {
                 file.fdatasync()?;
-                // Startup rebuilds an index.
-                if *part != Part::Index && !files.is_dropped() && file.is_unlinked()? {
-                    super::unlinked::restore(disk, &*file, &path, self.active == Some(files.id))?;
-                }
-                Ok(())
+                files.confirm_synced(disk, *part, &*file, self.active == Some(files.id))
             });
             synced.map_err(|error| fatal(&path, "fdatasync", error))?;
         }

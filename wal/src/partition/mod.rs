@@ -46,6 +46,7 @@ mod beyond_wal;
 mod cache;
 mod compact;
 mod delete;
+mod displaced;
 mod dump;
 mod error;
 mod headers;
@@ -67,7 +68,6 @@ mod segment;
 mod set_aside;
 #[cfg(test)]
 mod tests;
-mod unlinked;
 mod verify;
 mod view;
 mod walk;
@@ -303,7 +303,8 @@ impl PartitionLog {
     /// The terms of the files' entries, oldest first.
     #[must_use]
     pub fn term_runs(&self) -> Vec<TermRun> {
-        let mut runs: Vec<TermRun> = self.segments.iter().flat_map(|segment| segment.terms.clone()).collect();
+        let mut runs: Vec<TermRun> =
+            self.segments.iter().flat_map(|segment| segment.terms.iter().copied()).collect();
         let first_index = self.start.index.next();
         let goes_on = runs.first().is_none_or(|run| run.first_index > first_index);
         if goes_on && self.written().index >= first_index {

@@ -2,13 +2,13 @@
 //! Kafka's conventions.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use super::error::FilesError;
 use super::jobs::fatal;
 use crate::disk::destroy::{self, Reason};
-use crate::disk::{self, Disk, DiskFile};
+use crate::disk::{self, Disk, DiskFile, FileId};
 use crate::types::{KafkaOffset, RaftGroupId};
 
 /// The file that holds the topic id, Kafka's `partition.metadata`.
@@ -156,6 +156,8 @@ pub(super) struct SegmentFiles {
     /// End of the stale bytes in a `.log` file that came from the segment pool. Between the last batch and
     /// this position, the file may still hold data of a deleted segment (core/docs/safety.md, rule 34).
     stale_to: AtomicU64,
+    /// For each part, the file to which this process has written.
+    pub(super) written: [OnceLock<FileId>; 3],
 }
 
 /// One of a segment's files.
@@ -190,7 +192,15 @@ impl SegmentFiles {
 
     fn with_ending(id: u64, dir: &Path, base_offset: KafkaOffset, ending: &'static str) -> Arc<Self> {
         let (dropped, stale_to) = (AtomicBool::new(false), AtomicU64::new(0));
-        Arc::new(Self { id, dir: dir.into(), base_offset, ending, dropped, stale_to })
+        Arc::new(Self {
+            id,
+            dir: dir.into(),
+            base_offset,
+            ending,
+            dropped,
+            stale_to,
+            written: Default::default(),
+        })
     }
 
     pub(super) fn stale_to(&self) -> u64 {

@@ -80,7 +80,7 @@ impl Opener<'_> {
         if !self.has_good_index(&files, &shape)? {
             self.rebuild(&files, &shape, &seal, &others)?;
         }
-        Ok(Segment { files, shape, others: Arc::new(others), terms })
+        Ok(Segment { files, shape, others: Arc::new(others), terms: Arc::new(terms) })
     }
 
     fn has_good_index(&self, files: &SegmentFiles, shape: &SegmentSummary) -> Result<bool, FilesError> {
@@ -166,7 +166,7 @@ impl Opener<'_> {
         }
         self.cut(&files, Part::Raft, file.good_bytes, false)?;
         let made = shape.index_count - kept;
-        Ok((Segment { files, shape, others: Arc::new(others), terms }, made))
+        Ok((Segment { files, shape, others: Arc::new(others), terms: Arc::new(terms) }, made))
     }
 
     /// Sets `shape` to the segment's state at the last index entry below `end`. Returns the number of index

@@ -56,7 +56,7 @@ pub(super) struct SegmentView {
     pub(super) shape: SegmentSummary,
     pub(super) active: bool,
     pub(super) others: Arc<Vec<NonBatchEntry>>,
-    terms: Vec<TermRun>,
+    terms: Arc<Vec<TermRun>>,
 }
 
 /// A position in a segment, with the Raft index and offset at that position.
@@ -396,7 +396,7 @@ impl PartitionLog {
             shape: segment.shape,
             active: number + 1 == self.segments.len(),
             others: Arc::clone(&segment.others),
-            terms: segment.terms.clone(),
+            terms: Arc::clone(&segment.terms),
         })
     }
 }

@@ -105,5 +105,5 @@ pub(super) struct Segment {
     /// The non-batch entries, in index order. Shared with the reads in flight.
     pub(super) others: Arc<Vec<NonBatchEntry>>,
     /// The terms that begin in this segment.
-    pub(super) terms: Vec<TermRun>,
+    pub(super) terms: Arc<Vec<TermRun>>,
 }

@@ -314,10 +314,10 @@ impl PartitionLog {
                 let active = self.segments.back_mut().expect("there was an active segment");
                 active.shape = planned.shape;
                 Arc::make_mut(&mut active.others).extend(planned.new_others);
-                active.terms.extend(planned.new_terms);
+                Arc::make_mut(&mut active.terms).extend(planned.new_terms);
             } else {
                 let (files, shape) = (planned.files, planned.shape);
-                let (others, terms) = (Arc::new(planned.new_others), planned.new_terms);
+                let (others, terms) = (Arc::new(planned.new_others), Arc::new(planned.new_terms));
                 self.segments.push_back(Segment { files, shape, others, terms });
             }
         }

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use chronik_wal::disk::{DirEntry, Disk, DiskFile, Mapping, OpenMode, WritableMapping};
+use chronik_wal::disk::{DirEntry, Disk, DiskFile, FileId, Mapping, OpenMode, WritableMapping};
 
 use super::IoScheduler;
 
@@ -295,8 +295,8 @@ impl DiskFile for ScheduledFile {
         self.inner.is_unused()
     }
 
-    fn is_unlinked(&self) -> io::Result<bool> {
-        self.inner.is_unlinked()
+    fn id(&self) -> io::Result<Option<FileId>> {
+        self.inner.id()
     }
 }
 

@@ -45,7 +45,7 @@ impl Replacement {
 
     pub(super) fn into_segment(self, id: u64) -> Segment {
         let files = SegmentFiles::new(id, &self.files.dir, self.files.base_offset);
-        Segment { files, shape: self.shape, others: Arc::new(self.others), terms: self.terms }
+        Segment { files, shape: self.shape, others: Arc::new(self.others), terms: Arc::new(self.terms) }
     }
 
     pub(super) fn discard(self, cache: Arc<FileCache>) -> FileJob {

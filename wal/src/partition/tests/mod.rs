@@ -3,6 +3,7 @@
 mod compaction;
 mod crash;
 mod damage;
+mod displaced;
 mod large;
 mod model;
 mod pool;

@@ -1,0 +1,62 @@
+//! Detects a segment file that another program has removed, renamed or replaced while the node was writing to it.
+//! Runs on a helper thread.
+//!
+//! Invariant: bytes count as synced only if their file still has the segment's name. Otherwise the WAL keeps them
+//! (core/docs/safety.md, rule 37).
+
+use std::io;
+use std::path::Path;
+
+use super::names::{Part, SegmentFiles};
+use crate::disk::{self, Disk, DiskFile, FileId, OpenMode};
+
+const COPY_BYTES: usize = 1 << 20;
+
+impl SegmentFiles {
+    /// Records the file that receives the writes. An index is not tracked, because startup rebuilds it.
+    pub(super) fn track(&self, part: Part, file: &dyn DiskFile) -> io::Result<()> {
+        let Some(id) = file.id()?.filter(|_| part != Part::Index) else { return Ok(()) };
+        if *self.written[part as usize].get_or_init(|| id) == id { Ok(()) } else { Err(displaced()) }
+    }
+
+    /// Checks that the file that has received the writes still has its name.
+    pub(super) fn check_name(&self, part: Part) -> io::Result<()> {
+        match self.written[part as usize].get() {
+            Some(id) if FileId::at(&self.path(part))? != Some(*id) && !self.is_dropped() => Err(displaced()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Self::check_name`], but writes a missing file back from its handle. That is not enough for the active
+    /// segment, whose old file still receives writes. A replacement stays, because it may be the better copy.
+    pub(super) fn confirm_synced(
+        &self,
+        disk: &dyn Disk,
+        part: Part,
+        file: &dyn DiskFile,
+        is_active: bool,
+    ) -> io::Result<()> {
+        let Err(error) = self.check_name(part) else { return Ok(()) };
+        let path = self.path(part);
+        if disk.exists(&path)? || file.id()?.as_ref() != self.written[part as usize].get() {
+            return Err(error);
+        }
+        write_back(disk, file, &path)?;
+        if is_active { Err(error) } else { Ok(()) }
+    }
+}
+
+fn write_back(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<()> {
+    let (copy, len, mut buffer) = (disk.open(path, OpenMode::CreateNew)?, file.len()?, vec![0; COPY_BYTES]);
+    for position in (0..len).step_by(COPY_BYTES) {
+        let piece = &mut buffer[..COPY_BYTES.min((len - position) as usize)];
+        file.read_exact_at(piece, position)?;
+        copy.write_all_at(piece, position)?;
+    }
+    copy.fdatasync()?;
+    disk::sync_parent(disk, path)
+}
+
+fn displaced() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "another program has removed or replaced the file")
+}
