@@ -62,7 +62,9 @@ impl Shard {
         for (&group, partition) in
             context.partitions.iter().filter(|(group, _)| **group != RaftGroupId::METADATA)
         {
-            if self.is_leaderless(partition) {
+            if context.lost_files.contains_key(&group) {
+                add(Kind::ReplicaCorrupt, group, "replicas on this node have lost files");
+            } else if self.is_leaderless(partition) {
                 add(Kind::PartitionsOffline, group, "replicas on this node have no leader");
             }
             if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {

@@ -34,11 +34,15 @@ use super::remote::Remote;
 use super::replication::replaced_replicas;
 use super::space::DiskSpace;
 use super::stop::Stopping;
+use super::storage::lost_files::LostFiles;
 use crate::metrics::ShardMetrics;
 use crate::metrics::limits::Limit;
 
 /// Time without a known leader after which a replica counts as orphaned. Elections take less time than this.
 const ORPHANED_AFTER_MS: u64 = 1_500;
+
+/// Time within which a node finds out that it is cut off from other nodes (`fitness/`).
+const ISOLATION_KNOWN_MS: u64 = 10_000;
 
 /// Changes that components record for each other during a shard step.
 #[derive(Debug, Default)]
@@ -67,6 +71,7 @@ pub(crate) struct ShardContext {
     pub(super) partitions: BTreeMap<RaftGroupId, Partition>,
     /// Partitions of this shard whose log is corrupt. They are not served.
     pub(super) damaged: BTreeMap<RaftGroupId, Damaged>,
+    pub(super) lost_files: BTreeMap<RaftGroupId, LostFiles>,
     pub(super) snapshot: Arc<Snapshot>,
     /// Nodes whose peer connections are up.
     pub(super) nodes_up: BTreeSet<NodeId>,
@@ -210,10 +215,20 @@ impl ShardContext {
     /// an election takes. In that case this replica may be isolated, and other nodes have better information.
     pub(super) fn leader_elsewhere(&self, group: RaftGroupId) -> (Option<LeaderHint>, bool) {
         let hint = self.leader_hint(group);
-        let since_ms = self.partitions.get(&group).and_then(|partition| partition.leaderless_since_ms);
-        let after_ms = self.limits.timing.scaled(ORPHANED_AFTER_MS);
-        let is_long = since_ms.is_some_and(|since_ms| since_ms + after_ms <= self.now.mono_ms);
-        (hint, hint.is_none() && is_long)
+        // Of two replicas, the other cannot have a quorum without this one.
+        let partition = self.partitions.get(&group).filter(|partition| partition.members.len() > 2);
+        let since_ms = partition.and_then(|partition| partition.leaderless_since_ms);
+        let has_lasted = |ms| {
+            since_ms.is_some_and(|since_ms| since_ms + self.limits.timing.scaled(ms) <= self.now.mono_ms)
+        };
+        let is_offline_for_all = has_lasted(ISOLATION_KNOWN_MS) && self.is_well_connected();
+        (hint, hint.is_none() && has_lasted(ORPHANED_AFTER_MS) && !is_offline_for_all)
+    }
+
+    /// Returns whether this node is part of a majority, none of which reaches more nodes than it does.
+    fn is_well_connected(&self) -> bool {
+        let peers = self.nodes_up.difference(&self.fitness.silent).count();
+        2 * (peers + 1) > self.snapshot.brokers.len() && self.fitness.of(self.node).impairment.is_none()
     }
 
     /// Returns the leader according to Raft or the metadata snapshot, or `None` if the last known leader is

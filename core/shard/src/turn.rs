@@ -264,7 +264,10 @@ impl Shard {
         if self.fitness.disk.is_long_stalled() {
             self.clients.end_hung_produces(&mut self.context);
         }
+        self.clients.end_waits_for_hung_followers(&mut self.context);
         self.fitness.check(&mut self.context);
+        self.proceed_lost_files();
+        self.storage.announce_corruption(&mut self.context);
         let asks = self.replication.renew_damaged(&self.context);
         asks.into_iter().for_each(|(request, ms)| self.ask_controller(request, ms));
         self.coordinators.retry_loading();

@@ -14,6 +14,7 @@ mod admissions;
 mod commit_waits;
 mod early_acks;
 pub(crate) mod fetch;
+mod hung_disks;
 mod markers;
 mod mirrored;
 pub(crate) mod offsets;

@@ -74,28 +74,7 @@ impl ClientRequests {
         if !context.serves() {
             return self.refuse_produce(context, call, &slice);
         }
-        if context.fitness.hangs_alone(context.node) {
-            let outcomes = slice.items.iter().map(|item| {
-                context.expect_gaps(item.group);
-                context
-                    .leading(item.group)
-                    .err()
-                    .unwrap_or(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
-            });
-            let reply = Reply::Produce(outcomes.collect());
-            return context.reply(call, reply);
-        }
         self.begin_produce(context, Writer::Client(call), slice);
-    }
-
-    /// Ends the requests that wait for a hung disk. One batch for a partition whose leadership cannot move would
-    /// otherwise hold up the client's batches for all other partitions.
-    pub(crate) fn end_hung_produces(&mut self, context: &mut ShardContext) {
-        if context.fitness.hangs_alone(context.node) {
-            let mut slices: Vec<u64> = self.produces.keys().copied().collect();
-            slices.sort_unstable();
-            slices.into_iter().for_each(|slice| self.produce_timed_out(context, slice));
-        }
     }
 
     /// Appends a share group's batch to a partition of its dead-letter topic.
@@ -147,6 +126,11 @@ impl ClientRequests {
                 self.stalled.pop_front();
                 continue;
             };
+            if let Some(outcome) = context.refusal_for_hung_disk(item.group) {
+                context.expect_gaps(item.group);
+                self.item_decided(context, slice, place, outcome);
+                continue;
+            }
             // Call `is_ready_for` before `has_room`. If the batch is too large for a standard WAL segment,
             // that call starts the creation of a larger segment.
             let lacks_space = context.lacks_space_for(item.group);

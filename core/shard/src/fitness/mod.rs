@@ -46,7 +46,7 @@ const RECOVERY_MS: u64 = 15_000;
 const RECOVERY_MS_MAX: u64 = 480_000;
 
 /// The fitness of all nodes, as this node sees it.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterFitness {
     pub(crate) nodes: BTreeMap<NodeId, NodeFitness>,
     /// Nodes to which this node has a connection, but from which it receives nothing.
@@ -59,6 +59,10 @@ impl ClusterFitness {
         self.nodes
             .get(&node)
             .is_some_and(|one| one.is_withdrawn && one.impairment == Some(Impairment::DiskStalled))
+    }
+
+    pub(crate) fn has_hung_node(&self) -> bool {
+        self.nodes.keys().any(|node| self.hangs_alone(*node))
     }
 
     pub(crate) fn of(&self, node: NodeId) -> NodeFitness {
@@ -93,6 +97,8 @@ struct Peer {
 /// The state of the checks. Only shard 0 uses the fields after `disk`.
 #[derive(Debug, Default)]
 pub(crate) struct Fitness {
+    /// The last result from shard 0.
+    received: Arc<ClusterFitness>,
     pub(crate) disk: DiskWatch,
     shards: BTreeMap<ShardId, ShardStatus>,
     peers: BTreeMap<NodeId, Peer>,
@@ -128,6 +134,7 @@ impl Fitness {
         let status = ShardStatus { disk, nodes_up: context.nodes_up.clone(), age_ms: 0 };
         let is_clustered = context.snapshot.brokers.len() > 1;
         if context.id != ShardId(0) {
+            self.adopt_received(context);
             let update = FitnessUpdate(Update::FromShard(context.id, status));
             return context.out.messages.extend(is_clustered.then_some((ShardId(0), Event::Fitness(update))));
         }
@@ -146,7 +153,22 @@ impl Fitness {
     pub(crate) fn updated(&mut self, context: &mut ShardContext, update: FitnessUpdate) {
         match update.0 {
             Update::FromShard(shard, status) => drop(self.shards.insert(shard, status)),
-            Update::ToShards(fitness) => context.fitness = fitness,
+            Update::ToShards(fitness) => {
+                self.received = fitness;
+                self.adopt_received(context);
+            }
+        }
+    }
+
+    /// Adds a stall that shard 0 has failed to confirm, because its own thread waits for the disk.
+    fn adopt_received(&self, context: &mut ShardContext) {
+        context.fitness = self.received.clone();
+        if self.disk.last.is_stalled
+            && self.disk.is_long_stalled()
+            && self.received.of(context.node).impairment != Some(Impairment::DiskStalled)
+        {
+            Arc::make_mut(&mut context.fitness).nodes.entry(context.node).or_default().impairment =
+                Some(Impairment::DiskStalled);
         }
     }
 

@@ -214,6 +214,7 @@ impl Shard {
             wal,
             partitions: BTreeMap::new(),
             damaged: BTreeMap::new(),
+            lost_files: BTreeMap::new(),
             snapshot,
             nodes_up: std::collections::BTreeSet::new(),
             older_nodes: Default::default(),

@@ -185,6 +185,8 @@ pub struct Partition {
     pub successor_until_ms: u64,
     /// The time (monotonic ms) since which this replica has known no leader.
     pub leaderless_since_ms: Option<u64>,
+    /// Leadership does not return to the preferred replica before this time, because that replica is corrupt.
+    pub(crate) keeps_leadership_until_ms: u64,
     /// Whether a proposal that moves the log start is in flight.
     pub trimming: bool,
     /// The offset up to which every replica is compacted.
@@ -241,6 +243,7 @@ impl Partition {
             unkept_bytes: 0,
             successor_until_ms: 0,
             leaderless_since_ms: None,
+            keeps_leadership_until_ms: 0,
             trimming: false,
             compacted_everywhere: KafkaOffset(0),
             is_after_empty: false,

@@ -31,6 +31,8 @@ pub struct Tiered {
     /// This replica has itself seen the objects below this offset in the store. At most the list's local
     /// start.
     pub(crate) verified: KafkaOffset,
+    /// The end of the newest uploaded segment that is corrupt, and that no replica can repair.
+    pub(crate) unrepairable_below: KafkaOffset,
 }
 
 /// The largest offset at which a partition may be restored, which leaves room for new records.
@@ -139,7 +141,7 @@ impl Partition {
     pub(crate) fn restore_tiered(&mut self, data: &Bytes, start: KafkaOffset) -> Result<Bytes, FormatError> {
         let (checkpoint, producers) = Checkpoint::split(data)?;
         if let Some(Checkpoint { index, log_start, list, epochs }) = checkpoint {
-            self.tiered = Some(Box::new(Tiered { list, index, verified: start }));
+            self.tiered = Some(Box::new(Tiered { list, index, verified: start, ..Tiered::default() }));
             self.raft_start = start;
             if !is_planted(Bug::LocalStartIsLogStart) {
                 self.log_start = log_start;

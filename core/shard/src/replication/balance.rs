@@ -181,7 +181,10 @@ impl Replication {
         let last = self.balance.attempts.get(&group).filter(|last| since_ms < last.at_ms + FLAP_MS);
         let failures = last.map_or(0, |last| (last.failures + 1).min(DOUBLINGS_MAX));
         let from_ms = since_ms.max(up_ms).max(last.map_or(0, |last| last.at_ms));
-        if now_ms < from_ms + (SETTLE_MS << failures) || context.fitness.of(node) != NodeFitness::default() {
+        if now_ms < from_ms + (SETTLE_MS << failures)
+            || context.fitness.of(node) != NodeFitness::default()
+            || now_ms < context.partitions[&group].keeps_leadership_until_ms
+        {
             return;
         }
         self.refresh_in_sync(context, group);

@@ -1,7 +1,7 @@
 //! Computes the ISR of the partitions that this shard leads (core/docs/safety.md, rule 14).
 //!
-//! A voter is in sync if it had the whole log at some time during the last `replica.lag.time.max.ms`, and its
-//! process is not known to be down. The ISR is cached in the partition, so that a produce request need not
+//! A voter is in sync if it had the whole log at some time during the last `replica.lag.time.max.ms`, unless its
+//! process is known to be down or its disk hangs. The ISR is cached in the partition, so that a produce request need not
 //! scan Raft's progress trackers. It is recomputed when entries are applied while a follower lags, when a
 //! peer connection comes up or goes down, and when leadership begins. A quiescent Raft group is not checked:
 //! its followers have the whole log, and connection failures are reported separately. Each change is reported
@@ -112,6 +112,11 @@ impl Replication {
             let is_reached = node.is_some_and(|node| node == own || nodes_up.contains(&node));
             if is_reached {
                 follower.look(member.matched, end, now_ms);
+            }
+            if member.matched < end
+                && node.is_some_and(|node| node != own && context.fitness.hangs_alone(node))
+            {
+                *follower = Follower::default();
             }
             let is_recent = follower.caught_up_ms.is_some_and(|at_ms| now_ms - at_ms <= lag_ms);
             // An unreachable follower needs rechecks only until it has dropped out of the ISR.

@@ -32,7 +32,6 @@ use super::Replication;
 use crate::Timer;
 use crate::context::ShardContext;
 use crate::controller::ControllerRequest;
-use crate::open::Damaged;
 
 /// Interval between reassignment rounds while any reassignment makes progress.
 const DRIVE_EVERY_MS: u64 = 50;
@@ -66,22 +65,29 @@ pub(crate) struct Round {
     made_progress: bool,
 }
 
-/// The heartbeats of one term that a corrupt replica has received. The replica never responds to them.
+/// The heartbeats of one term that a corrupt replica has received. The replica never acknowledges them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderContact {
     term: u64,
     first_ms: u64,
     last_ms: u64,
+    report_at_ms: u64,
 }
 
 impl LeaderContact {
-    pub(super) fn heartbeat(&mut self, term: u64, now_ms: u64) {
+    /// Returns whether to make the leader check its quorum, which a quiescent one would only assume.
+    pub(super) fn heartbeat(&mut self, term: u64, now_ms: u64, interval_ms: u64) -> bool {
         if term > self.term {
             (self.term, self.first_ms) = (term, now_ms);
         }
         if term == self.term {
             self.last_ms = now_ms;
         }
+        let is_due = now_ms >= self.report_at_ms;
+        if is_due {
+            self.report_at_ms = now_ms + interval_ms;
+        }
+        is_due
     }
 
     /// Returns whether the leader has a quorum without this replica. It would otherwise have stepped down within
@@ -179,16 +185,24 @@ impl Replication {
     /// acknowledge under its old id (core/docs/safety.md, rule 8).
     pub(crate) fn renew_damaged(&mut self, context: &ShardContext) -> Vec<ControllerAsk> {
         let now_ms = context.now.mono_ms;
-        let has_leader =
-            |damaged: &Damaged| damaged.leader.has_quorum(context) || is_planted(Bug::UnopenedReplicaDeleted);
-        if !context.damaged.values().any(has_leader) || now_ms < self.membership.renewal_at_ms {
+        let has_leader = |group: &RaftGroupId| {
+            let leader = context
+                .damaged
+                .get(group)
+                .map(|damaged| damaged.leader)
+                .or_else(|| context.lost_files.get(group)?.leader);
+            leader.is_some_and(|leader| leader.has_quorum(context) || is_planted(Bug::UnopenedReplicaDeleted))
+        };
+        if !context.damaged.keys().chain(context.lost_files.keys()).any(has_leader)
+            || now_ms < self.membership.renewal_at_ms
+        {
             return Vec::new();
         }
         self.membership.renewal_at_ms = now_ms + RENEWAL_EVERY_MS;
         let mut asks = Vec::new();
         for topic in context.snapshot.topics.values() {
             for (number, view) in (0i32..).zip(&topic.partitions) {
-                if !context.damaged.get(&view.group).is_some_and(has_leader) || view.target().len() < 2 {
+                if !has_leader(&view.group) || view.target().len() < 2 {
                     continue;
                 }
                 if let Some(peer) = context.own_replica(view) {

@@ -64,10 +64,13 @@ impl Replication {
         }
         context.follower_heard(group);
         let commit = (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(message.commit);
-        if commit.is_some()
-            && let Some(damaged) = context.damaged.get_mut(&group)
-        {
-            damaged.leader.heartbeat(message.term, context.now.mono_ms);
+        let damaged = context.damaged.get_mut(&group).map(|damaged| &mut damaged.leader);
+        if let Some(leader) = damaged.or_else(|| context.lost_files.get_mut(&group)?.leader.as_mut()) {
+            let interval_ms = context.limits.timing.election_timeout_ms / 2;
+            if commit.is_some() && leader.heartbeat(message.term, context.now.mono_ms, interval_ms) {
+                context.report_corrupt(from, group);
+            }
+            return;
         }
         let taken = match group {
             RaftGroupId::METADATA => context.driver.step(peer, group, message),

@@ -310,7 +310,10 @@ impl Storage {
     fn compaction_failed(&mut self, context: &mut ShardContext, group: RaftGroupId, error: &FilesError) {
         let retry_at_ms = context.now.mono_ms + context.config.log_cleaner_backoff_ms.unsigned_abs();
         match error {
-            FilesError::Fatal { .. } => context.fail(format!("compacting group {group}: {error}")),
+            FilesError::Fatal { .. } if context.files_lost(group, error).is_none() => {
+                context.fail(format!("compacting group {group}: {error}"))
+            }
+            FilesError::Fatal { .. } => self.compactor.look_at_ms = retry_at_ms,
             FilesError::Gone { .. } => {}
             FilesError::NoSpace { .. } => {
                 tracing::warn!(

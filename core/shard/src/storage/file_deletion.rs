@@ -189,9 +189,12 @@ impl Storage {
         &mut self,
         context: &mut ShardContext,
         group: RaftGroupId,
-        partition: Partition,
+        mut partition: Partition,
         removal: Removal,
     ) {
+        if let Some(done) = context.lost_files.remove(&group).and_then(|lost| lost.failed_job) {
+            let _ = partition.files.finished(done);
+        }
         self.write_behind.forget(group);
         self.write_behind.note(&mut context.memory);
         self.deletions.forget(group);

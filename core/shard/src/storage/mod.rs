@@ -6,7 +6,7 @@
 //! ```
 //! In addition, `compaction.rs` rewrites the closed segments of compacted topics, `ground.rs` sets up direct
 //! writes of large batches, and `producers.rs` stores the producer state. `scrub.rs` looks for corrupt
-//! segments, and `repair/` replaces them.
+//! segments, and `repair/` replaces them. `lost_files.rs` replaces a whole replica.
 //!
 //! Invariant: at most one job at a time modifies a partition's files.
 
@@ -15,6 +15,7 @@ mod deletion_plan;
 mod file_deletion;
 mod ground;
 pub(crate) mod integrity_job;
+pub(crate) mod lost_files;
 mod producers;
 mod repair;
 mod retention;

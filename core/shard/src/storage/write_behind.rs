@@ -19,6 +19,7 @@ use chronik_wal::types::{RaftGroupId, RaftIndex};
 
 use super::Storage;
 use super::ground::large_bytes;
+use super::lost_files::write_error;
 use crate::context::ShardContext;
 use crate::memory::MemoryUse;
 use crate::topics::roll_policy;
@@ -295,6 +296,10 @@ impl Storage {
             let _ = files.finished(done);
             return self.delete_unused_files(context, group);
         }
+        if let Some(lost) = write_error(&done).and_then(|error| context.files_lost(group, error)) {
+            lost.failed_job = Some(done);
+            return;
+        }
         let Some(partition) = context.partitions.get_mut(&group) else { return };
         let before = partition.files.written().index;
         context.metrics.segments_reused.add(u64::from(partition.files.has_taken_from_pool()));
@@ -333,7 +338,7 @@ impl Storage {
             Err(FilesError::Occupied { .. }) => {
                 return self.try_files_again(context, group, dropped, OCCUPIED_RETRY_MS);
             }
-            Err(error) => return context.fail(format!("partition files of group {group}: {error}")),
+            Err(error) => return context.files_failed(group, &error),
         }
         let written = partition.files.written().index;
         if written > before {

@@ -84,3 +84,37 @@ fn a_partition_that_cannot_leave_a_hung_disk_does_not_keep_requests_waiting() {
         assert_eq!(cluster.produced(leader, call).unwrap().error, error);
     }
 }
+
+#[test]
+fn a_follower_with_a_hung_disk_does_not_keep_requests_waiting() {
+    use ErrorCode::*;
+    for (replicas, min_in_sync, errors) in [
+        (2, "1", [RequestTimedOut, KafkaStorageError]),
+        (3, "3", [NotEnoughReplicasAfterAppend, NotEnoughReplicas]),
+    ] {
+        let mut cluster = Cluster::new();
+        let group = cluster.topic_of(TOPIC, 1, replicas, &[("min.insync.replicas", min_in_sync)]);
+        let leader = cluster.leader(group);
+        let follower = cluster[leader].shard.context.partitions[&group].members[1].node.0;
+        cluster.advance(2_000);
+        for (is_hung, wait_ms, error) in [(true, 7_000, errors[0]), (true, 10, errors[1]), (false, 10, None)]
+        {
+            cluster[follower].hold_turns = is_hung;
+            cluster.advance(3_000);
+            let call = send(&mut cluster, leader, group);
+            cluster.advance(wait_ms);
+            assert_eq!(cluster.produced(leader, call).unwrap().error, error);
+        }
+    }
+}
+
+#[test]
+fn a_dead_follower_of_two_replicas_does_not_cost_clients_their_connection() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic_of(TOPIC, 1, 2, &[]);
+    let leader = cluster.leader(group);
+    cluster.kill(cluster[leader].shard.context.partitions[&group].members[1].node.0, true);
+    cluster.advance(5_000);
+    let outcome = cluster.fetch(leader, group, 0);
+    assert_eq!((outcome.error, outcome.is_orphaned), (ErrorCode::NotLeaderOrFollower, false));
+}

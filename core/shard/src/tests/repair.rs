@@ -213,3 +213,50 @@ fn the_scrubber_keeps_its_rate_and_resumes_after_a_restart() {
         cluster.advance(500);
     }
 }
+
+#[test]
+fn leadership_does_not_return_until_the_segment_is_repaired() {
+    let (mut cluster, group) = filled("0", &[]);
+    let preferred = cluster.leader(group);
+    let path = segments(&cluster[1])[1].0.clone();
+    cluster.nodes.iter().for_each(|rig| rig.disk.flip_bit(&path, 6_000, 0));
+    cluster.fetch(preferred, group, 4);
+    cluster.advance(30_000);
+    assert_ne!(cluster.leader(group), preferred);
+    cluster[preferred].disk.flip_bit(&path, 6_000, 0);
+    cluster.wait_until("leadership returns", |cluster| cluster.leader_now(group) == Some(preferred));
+}
+
+#[test]
+fn a_replica_whose_directory_is_removed_is_rebuilt_while_its_node_runs() {
+    for (is_leader, is_written) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (mut cluster, group) = filled("0", &[]);
+        let leader = cluster.leader(group);
+        let node = if is_leader { leader } else { cluster.others(leader)[0] };
+        cluster[node].disk.remove_dir_all(segments(&cluster[node])[0].0.parent().unwrap()).unwrap();
+        if is_written {
+            cluster.produce(leader, group, records_of(&[b"rolls"], WALL_MS + 60_000), Acks::All);
+        } else {
+            cluster.answer(node, Request::Scrub { group, from: KafkaOffset(0) });
+        }
+        cluster.wait_until("it is reported", |cluster| reports(&cluster[node], Kind::ReplicaCorrupt));
+        cluster.advance(30_000);
+        assert!(cluster.nodes.iter().all(|rig| rig.shard.conditions().iter().count() == 0));
+        assert!(cluster.nodes.iter().all(|rig| segments(rig) == segments(&cluster[node])));
+        assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12 + i64::from(is_written)));
+    }
+}
+
+#[test]
+fn a_replica_with_lost_files_is_kept_while_the_others_have_no_quorum_without_it() {
+    let (mut cluster, group) = filled("0", &[]);
+    let leader = cluster.leader(group);
+    let others = cluster.others(leader);
+    let members = cluster[leader].shard.context.partitions[&group].members.clone();
+    cluster.isolate(others[1]);
+    cluster[others[0]].disk.remove_dir_all(segments(&cluster[leader])[0].0.parent().unwrap()).unwrap();
+    cluster.answer(others[0], Request::Scrub { group, from: KafkaOffset(0) });
+    cluster.advance(30_000);
+    assert_eq!(cluster[leader].shard.context.partitions[&group].members, members);
+    assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
+}

@@ -382,3 +382,21 @@ fn a_thousand_slow_partitions_upload_within_the_interval_plus_five_seconds() {
     rig.advance(7_000);
     assert_eq!(rig.store.records().count() - before, 1_000);
 }
+
+#[test]
+fn a_corrupt_segment_without_another_replica_is_read_from_the_store() {
+    let (mut rig, group) = tiered();
+    rig.checkpoint(group);
+    let context = &mut rig.shard.context;
+    context.driver.evict_to(group, context.partitions[&group].applied);
+    // Local retention must not be the reason why the segment goes.
+    std::sync::Arc::make_mut(&mut context.partitions.get_mut(&group).unwrap().config)
+        .tiering
+        .local_retention_bytes = i64::MAX;
+    let path = rig.disk.files().into_iter().find(|path| path.ends_with(format!("{:020}.log", 68))).unwrap();
+    rig.disk.flip_bit(&path, 100, 0);
+    assert_eq!(rig.fetch_slice(fetch_of(&[(group, 68)], 0))[0].error, ErrorCode::KafkaStorageError);
+    rig.advance(15_000);
+    assert_eq!(consume(&mut rig, group), Vec::from_iter(0..RECORDS));
+    assert_eq!(rig.shard.conditions().iter().count(), 0);
+}

@@ -68,11 +68,18 @@ impl Retention {
         let gets_replica = context.config.follower_fetch_last_tiered_offset_enable
             && context.placement(group).is_some_and(|view| !view.adding.is_empty());
         let frees_disk = context.is_any_disk_low() || gets_replica;
+        let unrepairable = partition
+            .tiered
+            .as_ref()
+            .map(|tiered| tiered.unrepairable_below)
+            .filter(|end| *end > list.local_start() && *end <= list.end());
         let change = if must_clear(context, partition, list)
             || (self.lost > list.cleared() && context.backs_up(partition))
         {
             let is_current = context.snapshot.index >= list.metadata_index();
             is_current.then(|| TieredChange::Clear(context.next_object_id(group, term)))
+        } else if config.is_enabled && unrepairable.is_some() {
+            unrepairable.map(TieredChange::LocalStart)
         } else if config.is_enabled && (self.local_check_at_ms <= now_ms || frees_disk) {
             self.local_check_at_ms = next_check_ms;
             let bytes = if frees_disk { 0 } else { config.local_retention_bytes };

@@ -132,6 +132,15 @@ impl Repairs {
     }
 }
 
+impl ShardContext {
+    /// Tells a leader that the local replica is corrupt.
+    pub(crate) fn report_corrupt(&mut self, leader: NodeId, group: RaftGroupId) {
+        if self.nodes_up.contains(&leader) && !self.is_older_than(leader, SELF_REPAIR_FROM) {
+            send(self, leader, group, &RepairMessage::Corrupt);
+        }
+    }
+}
+
 impl Storage {
     /// Records the failed read of any job. Returns the partition if one of its segments is corrupt.
     pub(crate) fn read_failed(
@@ -159,6 +168,17 @@ impl Storage {
             CorruptSegment { id: bounds.id, rebuild: None, tried: BTreeSet::new(), failed: BTreeSet::new(), failures: 0, retry_at_ms: 0, verified_from: key.1 }
         });
         Some(partition.group)
+    }
+
+    /// Keeps the leaders from returning leadership to this shard's corrupt replicas. Called every second.
+    pub(crate) fn announce_corruption(&self, context: &mut ShardContext) {
+        let groups = self.repairs.segments.keys().map(|key| key.0).chain(context.lost_files.keys().copied());
+        for group in groups.collect::<BTreeSet<_>>() {
+            let preferred = context.placement(group).and_then(|view| Some(view.target().first()?.node));
+            if let Some(leader) = context.leader_hint(group).filter(|_| preferred == Some(context.node)) {
+                context.report_corrupt(leader.node, group);
+            }
+        }
     }
 
     /// Starts the next step of a repair, if there is one.
@@ -189,7 +209,11 @@ impl Storage {
                 return self.scrub_up_to(context, key.0, bounds.next_offset);
             }
         }
-        if partition.is_some_and(|partition| partition.members.len() < 2) {
+        let is_only_replica = partition.is_some_and(|partition| partition.members.len() < 2);
+        if segment.is_stuck() && fall_back_on_store(context, key.0, &bounds) {
+            self.write_behind.hurry(key.0);
+        }
+        if is_only_replica {
             return segment.postpone(now_ms);
         }
         match segment.rebuild.as_ref().map(|rebuild| rebuild.next_index()) {
@@ -283,6 +307,12 @@ impl Storage {
                     None => send(context, node, group, &RepairMessage::Declined { id }),
                 }
             }
+            Some(RepairMessage::Corrupt) => {
+                if let Some(partition) = context.partitions.get_mut(&group) {
+                    partition.keeps_leadership_until_ms = context.now.mono_ms + RETRY_MS;
+                    context.driver.ask_quorum(group);
+                }
+            }
             Some(RepairMessage::Declined { id }) => _ = self.repairs.take_answered(group, id, node),
             Some(RepairMessage::Response { id, batches }) => {
                 let Some(piece) = self.repairs.take_answered(group, id, node) else { return };
@@ -336,7 +366,9 @@ impl Storage {
                 return;
             }
             (Some(segment), Err(error)) => {
-                tracing::warn!(%error, "cannot write the repaired copy of a segment; retrying in a minute");
+                if context.files_lost(key.0, &error).is_none() {
+                    tracing::warn!(%error, "cannot write the repaired copy of a segment; retrying in a minute");
+                }
                 (segment.tried, segment.failures, segment.retry_at_ms) =
                     (BTreeSet::new(), u32::MAX, context.now.mono_ms + 60_000);
             }
@@ -380,6 +412,25 @@ impl Storage {
             );
         }
     }
+}
+
+/// Makes a tiered partition drop an unrepairable segment, once the object store has all its records. Returns true if
+/// an append must close the segment first.
+fn fall_back_on_store(context: &mut ShardContext, group: RaftGroupId, bounds: &SegmentBounds) -> bool {
+    let Some(partition) = context.partitions.get_mut(&group).filter(|one| one.config.tiering.is_enabled)
+    else {
+        return false;
+    };
+    if partition.files.written().segment_base == bounds.base_offset {
+        partition.files.close_segment();
+        context.wal.take_ground(group);
+        return true;
+    }
+    if let Some(tiered) = partition.tiered.as_mut().filter(|tiered| bounds.next_offset <= tiered.list.end()) {
+        tiered.unrepairable_below = tiered.unrepairable_below.max(bounds.next_offset);
+        context.changed.touched.insert(group);
+    }
+    false
 }
 
 fn send(context: &mut ShardContext, node: NodeId, group: RaftGroupId, message: &RepairMessage) {

@@ -4,6 +4,7 @@
 //! request    0 | id u64 | first index u64 | compacted offset i64                           (little-endian)
 //! response   1 | id u64 | for each consecutive entry: length u32 (0 if it is no batch), batch
 //! declined   2 | id u64
+//! corrupt    3 | 0 u64
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
@@ -20,6 +21,8 @@ pub(super) enum RepairMessage {
     Response { id: u64, batches: Vec<Bytes> },
     /// The source may be intact, but is busy, has not compacted far enough, or has no such entry in its files.
     Declined { id: u64 },
+    /// The sender is corrupt. The leader keeps its leadership, but checks that it still has a quorum.
+    Corrupt,
 }
 
 impl RepairMessage {
@@ -35,6 +38,10 @@ impl RepairMessage {
             Self::Declined { id } => {
                 body.put_u8(2);
                 body.put_u64_le(*id);
+            }
+            Self::Corrupt => {
+                body.put_u8(3);
+                body.put_u64_le(0);
             }
             Self::Response { id, batches } => {
                 body.put_u8(1);
@@ -64,6 +71,7 @@ impl RepairMessage {
                 Some(Self::Response { id, batches })
             }
             (2, id) => Some(Self::Declined { id }),
+            (3, _) => Some(Self::Corrupt),
             _ => None,
         }
     }
@@ -76,6 +84,7 @@ mod tests {
     #[test]
     fn messages_round_trip_and_a_truncated_one_is_never_taken_for_the_whole() {
         for message in [
+            RepairMessage::Corrupt,
             RepairMessage::Declined { id: 5 },
             RepairMessage::Request { id: 1, from: RaftIndex(2), compacted_to: KafkaOffset(3) },
             RepairMessage::Response { id: 4, batches: vec!["one".into(), Bytes::new(), "two".into()] },

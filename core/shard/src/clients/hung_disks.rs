@@ -1,0 +1,55 @@
+//! Fails the batches that would wait for a hung disk, here or on a follower that the quorum needs. Runs on the shard.
+//!
+//! Responses are sent in order, so one such batch would hold up the client's batches for all other partitions.
+//!
+//! Invariant: clients retry each of these errors.
+
+use chronik_net_codec::ErrorCode;
+use chronik_wal::types::RaftGroupId;
+
+use super::ClientRequests;
+use crate::context::ShardContext;
+use crate::message::ProduceOutcome;
+use crate::partition::Waiting;
+
+impl ShardContext {
+    fn needs_hung_disk(&self, group: RaftGroupId) -> bool {
+        let hangs = |peer| self.node_of(group, peer).is_some_and(|node| self.fitness.hangs_alone(node));
+        self.fitness.has_hung_node() && !self.driver.is_quorum(group, |peer| !hangs(peer))
+    }
+
+    pub(super) fn refusal_for_hung_disk(&self, group: RaftGroupId) -> Option<ProduceOutcome> {
+        (self.fitness.hangs_alone(self.node) || self.needs_hung_disk(group)).then(|| {
+            self.leading(group).err().unwrap_or(ProduceOutcome::refused(ErrorCode::KafkaStorageError))
+        })
+    }
+}
+
+impl ClientRequests {
+    /// Ends all requests if the local disk hangs.
+    pub(crate) fn end_hung_produces(&mut self, context: &mut ShardContext) {
+        if context.fitness.hangs_alone(context.node) {
+            let mut slices: Vec<u64> = self.produces.keys().copied().collect();
+            slices.sort_unstable();
+            slices.into_iter().for_each(|slice| self.produce_timed_out(context, slice));
+        }
+    }
+
+    /// Ends the wait of the proposed batches that cannot be committed for now. Called every second.
+    pub(crate) fn end_waits_for_hung_followers(&mut self, context: &mut ShardContext) {
+        if !context.fitness.has_hung_node() {
+            return;
+        }
+        let stuck = context
+            .partitions
+            .values()
+            .filter(|partition| !partition.waiters.is_empty() && context.needs_hung_disk(partition.group));
+        let waiting: Vec<Waiting> =
+            stuck.flat_map(|partition| &partition.waiters).map(|waiter| waiter.who).collect();
+        for who in waiting {
+            if let Waiting::Produce { slice, item, .. } = who {
+                self.item_decided(context, slice, item, ProduceOutcome::refused(ErrorCode::RequestTimedOut));
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Replaces a running replica that cannot write any more, because another program has removed its directory or a
+//! file in use (core/docs/repair.md). Runs on the shard.
+//!
+//! ```text
+//! a write fails ─▶ leadership moves ─▶ the replica ignores its peers ─▶ they still have a quorum ─▶ new peer id
+//! ```
+//! Invariants:
+//! - The failed job stays in flight, so nothing more counts as synced, and the WAL keeps the replica's entries.
+//! - The replica is replaced under the same condition as one that is corrupt at startup (core/docs/safety.md,
+//!   rule 37). If that takes too long, the node stops, because its WAL would fill up.
+
+use chronik_raft::leadership::Leadership;
+use chronik_wal::partition::{FileDone, FilesError};
+use chronik_wal::types::RaftGroupId;
+
+use crate::Shard;
+use crate::context::ShardContext;
+use crate::replication::LeaderContact;
+
+/// Time within which the replica must be replaced.
+const REPLACED_WITHIN_MS: u64 = 20_000;
+
+/// A replica that waits for its replacement.
+pub(crate) struct LostFiles {
+    deadline_ms: u64,
+    /// The result of the job that the partition's files still wait for. `None` if only a repair or a compaction
+    /// has failed.
+    pub(super) failed_job: Option<FileDone>,
+    /// The leader's heartbeats, once this replica ignores its peers.
+    pub(crate) leader: Option<LeaderContact>,
+}
+
+/// Returns the error of a job that modifies a partition's files.
+pub(super) fn write_error(done: &FileDone) -> Option<&FilesError> {
+    use FileDone::{Allocated, Appended, Dropped, Kept, Replaced, Settled, Synced};
+    match done {
+        Appended(result) | Allocated(result) | Synced(result) | Kept(result) | Dropped(result)
+        | Replaced(result) | Settled(result) => result.as_ref().err(),
+        _ => None,
+    }
+}
+
+impl ShardContext {
+    /// Begins to replace a replica, if the error calls for that and the other replicas are enough for a quorum.
+    pub(super) fn files_lost(&mut self, group: RaftGroupId, error: &FilesError) -> Option<&mut LostFiles> {
+        self.placement(group).filter(|_| error.is_displaced() && self.voter_count(group) > 2)?;
+        self.wal.take_ground(group);
+        let deadline_ms = self.now.mono_ms + self.limits.timing.scaled(REPLACED_WITHIN_MS);
+        Some(self.lost_files.entry(group).or_insert_with(|| {
+            tracing::error!(%error, "a replica has lost files, and is rebuilt from the other replicas");
+            LostFiles { deadline_ms, failed_job: None, leader: None }
+        }))
+    }
+
+    /// Stops the node because it cannot write a partition's files.
+    pub(super) fn files_failed(&mut self, group: RaftGroupId, error: &FilesError) {
+        let remedy = if error.is_displaced() {
+            "; put back any missing files and restart the node, whose WAL has the newest records"
+        } else {
+            ""
+        };
+        self.fail(format!("partition files of group {group}: {error}{remedy}"));
+    }
+}
+
+impl Shard {
+    /// Takes each replica with lost files a step further. Called every second.
+    pub(crate) fn proceed_lost_files(&mut self) {
+        let context = &mut self.context;
+        for (group, mut lost) in std::mem::take(&mut context.lost_files) {
+            if context.now.mono_ms >= lost.deadline_ms {
+                if let Some(error) = lost.failed_job.as_ref().and_then(write_error) {
+                    context.files_failed(group, error);
+                }
+                continue;
+            }
+            if let Some(Leadership::Follower { leader, .. }) = context.driver.leadership(group) {
+                if context.driver.is_quorum(group, |peer| context.reachable(group, peer).is_some()) {
+                    lost.leader.get_or_insert_default();
+                    // The pre-votes that follow make a quiescent leader send heartbeats.
+                    context.driver.peer_silent(group, leader);
+                }
+            } else {
+                self.replication.leave_corrupt(context, group, |_| true);
+            }
+            context.lost_files.insert(group, lost);
+        }
+    }
+}
