@@ -66,6 +66,13 @@ impl LoopDisk {
         run(Command::new("mount").args(["-o", mode]).arg(self.path()));
     }
 
+    /// Makes every write hang until the result is dropped. A process that waits for it cannot be killed.
+    #[must_use]
+    pub fn freeze(&self) -> impl Sized {
+        run(Command::new("fsfreeze").arg("--freeze").arg(self.path()));
+        Frozen(self.path())
+    }
+
     /// Fills the file system with one file, leaving `keep_kib` free. Returns the file's path; deleting the
     /// file frees the space.
     ///
@@ -87,6 +94,14 @@ impl LoopDisk {
                 Err(error) => panic!("{}: {error}", path.display()),
             }
         }
+    }
+}
+
+struct Frozen(PathBuf);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _ = Command::new("fsfreeze").arg("--unfreeze").arg(&self.0).status();
     }
 }
 

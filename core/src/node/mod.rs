@@ -29,6 +29,7 @@ mod sparing_disk;
 pub mod start;
 pub mod version;
 mod wal_place;
+mod watchdog;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,6 +48,7 @@ use chronik_wal::write_cache::remove_cache;
 use self::opening::{ClientPorts, Notices};
 use self::shard_task::ShardTask;
 use self::start::{Opened, StartError};
+use self::watchdog::Watchdog;
 use crate::activity::History;
 use crate::admin::NodeView;
 use crate::config::server::ServerConfig;
@@ -192,6 +194,10 @@ fn serve(config: &ServerConfig, opened: Opened) -> Result<(), StartError> {
     let on_stop = move |name| _ = notice_sender.send(Notice::Stop(name));
     let signals = signal::listen(on_stop, move || _ = reloads.send(Notice::Reload));
     let _signals = signals.map_err(StartError::Signals)?;
+    let cluster = published.clone();
+    let _watchdog = Watchdog::start(listeners.iter().map(ReservedPort::address).collect(), move || {
+        cluster.load().brokers.len() > 1
+    });
     let stats = Arc::new(AcceptorStats::default());
     admin.runs(NodeView {
         node: config.node_id,

@@ -1,12 +1,14 @@
-//! Corrupt segments on running nodes, as `topic scrub`, `cluster health` and `/health` show them, and `ping`.
+//! Corrupt segments and hung disks on running nodes, as `topic scrub`, `cluster health` and `/health` show them, and `ping`.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use chronik_tests::broker::{self, Broker, server_binary};
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::loopdisk::LoopDisk;
 use chronik_tests::records::batch;
 use chronik_tests::{http, lock};
 
@@ -99,6 +101,44 @@ fn no_record_is_lost_if_the_only_active_segment_is_removed_or_replaced_by_a_copy
         let arguments = ["consume", "orders", "--from", "beginning", "--until-end", "-b", &broker.address()];
         assert!(outcome(Command::new(server_binary()).args(arguments)).1.starts_with("before\nafter\n"));
     }
+}
+
+#[test]
+#[ignore = "needs root: run tests/run-ignored"]
+fn a_shard_that_hangs_in_its_write_cache_loses_its_clients_and_the_node_its_leaderships() {
+    let _machine = lock::machine_shared();
+    let Some(disk) = LoopDisk::mount(2_048) else { return };
+    let options = Options::default().shards(&[2, 1, 1]).data_dir(1, &disk.path().join("data"));
+    let mut cluster = Cluster::start_with("frozen-cache", options);
+    cluster.expect_in_log("a disk operation does not complete");
+    cluster.command("topic create orders --partitions 6 --config write.caching=true");
+    let led_by_first = |cluster: &Cluster, node| {
+        let leaders = cluster.view(node)?.leaders("orders")?;
+        Some(Vec::from_iter(leaders.into_iter().filter(|(_, leader)| *leader == 1).map(|(index, _)| index)))
+    };
+    cluster.wait("the node leads and has its caches", FORM_TIMEOUT, |cluster| {
+        (0..2).all(|shard| cluster.data_dir(1).join(format!("wal/{shard}/write-cache.used")).exists())
+            && led_by_first(cluster, 1).is_some_and(|led| led.len() == 2)
+    });
+    (0..6).for_each(|partition| drop(cluster.produce("orders", partition, &["before"])));
+    let (led, mut connection) = (led_by_first(&cluster, 1).unwrap(), cluster.connect(1));
+
+    let frozen = disk.freeze();
+    for partition in led {
+        connection.produce_send("orders", partition, batch(&["unacknowledged"])).unwrap();
+    }
+    assert!(connection.closes_within(Duration::from_secs(15)));
+    // The other shard notices the fault only when it writes.
+    for partition in 0..6 {
+        for node in 2..=3 {
+            cluster.connect(node).produce("orders", partition, batch(&["during"])).unwrap();
+        }
+    }
+    cluster
+        .wait("the other nodes lead", FORM_TIMEOUT, |cluster| led_by_first(cluster, 2) == Some(Vec::new()));
+    drop(frozen);
+    cluster.wait_healthy(FORM_TIMEOUT);
+    assert_eq!(cluster.command("consume orders --from beginning --until-end").matches("before").count(), 6);
 }
 
 #[test]
