@@ -130,7 +130,7 @@ impl Condition {
     /// Names the partitions of users' topics first.
     fn name_partitions(&mut self, names: impl IntoIterator<Item = String>) {
         self.partitions.extend(names);
-        self.partitions.sort_by_key(|name| is_internal(name));
+        self.partitions.sort_by_key(|name| is_internal(topic_of(name)));
         self.partitions.truncate(NAMED_MAX);
     }
 }
@@ -151,10 +151,13 @@ impl fmt::Display for Condition {
     }
 }
 
-fn is_internal(name: &str) -> bool {
+fn is_internal(topic: &str) -> bool {
     ["__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"]
-        .iter()
-        .any(|topic| name.starts_with(topic))
+        .contains(&topic)
+}
+
+fn topic_of(partition: &str) -> &str {
+    partition.rsplit_once('-').map_or(partition, |(topic, _)| topic)
 }
 
 /// The conditions that one shard or node reports, the most severe first. Equal causes are combined.
@@ -220,9 +223,7 @@ impl Conditions {
     /// Removes the names of the topics that the reader may not see.
     pub fn retain_topics(&mut self, is_visible: impl Fn(&str) -> bool) {
         for condition in &mut self.0 {
-            condition
-                .partitions
-                .retain(|name| name.rsplit_once('-').is_some_and(|(topic, _)| is_visible(topic)));
+            condition.partitions.retain(|name| is_visible(topic_of(name)));
         }
     }
 

@@ -137,7 +137,7 @@ fn json(view: &View) -> Value {
 /// The Metadata response of each node that is up, or the error from querying it.
 pub(super) type Answers = BTreeMap<i32, Result<MetadataResponse, String>>;
 
-/// Sends a Metadata request to every node that is up.
+/// Sends a Metadata request to every node that may be up.
 fn query_each_node(view: &View, access: &Access) -> Answers {
     let ask = |node: &Node| match Client::send_to_node(&node.address, access, ApiKey::Metadata, &all_topics())
     {
@@ -145,7 +145,13 @@ fn query_each_node(view: &View, access: &Access) -> Answers {
         Ok(None) => Err("does not support Metadata".to_owned()),
         Err(error) => Err(error.to_string()),
     };
-    view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, ask(node))).collect()
+    // Without a majority, the queried node may be the one that is cut off.
+    let is_doubtful = view.quorum_error.is_some() && !view.is_denied;
+    view.nodes
+        .iter()
+        .filter(|(_, node)| node.is_up || is_doubtful)
+        .map(|(id, node)| (*id, ask(node)))
+        .collect()
 }
 
 /// Queries each node. While leaders are unknown or differ, looks again for a moment, because that is normal just
@@ -212,6 +218,10 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
     }
     for (id, node) in &view.nodes {
         match answers.get(id) {
+            Some(Ok(_)) if !node.is_up && view.quorum_error.is_some() => problems.push(format!(
+                "node {id} ({}) responds to this machine, but is fenced: the queried node is cut off from it, or its disk hangs",
+                node.address
+            )),
             _ if !node.is_up => problems.push(format!("node {id} ({}) is down", node.address)),
             Some(Err(error)) => {
                 problems.push(format!(

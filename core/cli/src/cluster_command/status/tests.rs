@@ -199,3 +199,14 @@ fn text_from_a_node_cannot_add_a_line() {
         assert_eq!(outcome.text.lines().count(), lines, "{}", outcome.text);
     }
 }
+
+#[test]
+fn a_node_that_responds_is_not_called_down_on_the_word_of_a_minority() {
+    let mut view = View { quorum_error: Some("no leader".to_owned()), ..three() };
+    view.nodes.get_mut(&3).unwrap().is_up = false;
+    let text = health(&view, &agreed(), Vec::new()).text;
+    assert!(
+        text.contains("node 3 (h3:9092) responds to this machine") && !text.contains("is down"),
+        "{text}"
+    );
+}
