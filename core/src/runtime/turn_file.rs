@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_net::rt::disk::{Begun, DirectFile, NotDurable};
 use chronik_net::rt::executor::{sleep, spawn, yield_now};
-use chronik_wal::disk::{AlignedBuffer, TurnDevice};
+use chronik_wal::disk::{AlignedBuffer, TurnDevice, still_named};
 use chronik_wal::placing::{PlacedFile, PlacedWrite};
 use chronik_wal::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
 use chronik_wal::types::WalWriteNumber;
@@ -75,18 +75,14 @@ impl AsRef<[u8]> for Lent {
 impl TurnDevice for WalWriter {
     async fn write_turn(&mut self, turn: &TurnWrite) -> Result<WalWriteNumber, WalError> {
         let path = &turn.path;
-        let file = self.file(turn.slot, path).await.map_err(WalError::io(OPENING, path))?;
+        let file =
+            self.file(turn.slot, path).await.and_then(still_named).map_err(WalError::io(OPENING, path))?;
         // ORDER: open all files before the first write, so that running out of file descriptors leaves the
         // disk unchanged.
         let runs = runs(&turn.placed);
         let mut placed_into = Vec::with_capacity(runs.len());
         for run in &runs {
-            let file = self.placed_file(&run[0].file).await;
-            // The WAL has no copy of these blocks, so they would be lost with the handle.
-            let file = file.and_then(|file| match file.is_unlinked() {
-                true => Err(io::Error::other("another program has removed or replaced the file")),
-                false => Ok(file),
-            });
+            let file = self.placed_file(&run[0].file).await.and_then(still_named);
             placed_into.push(file.map_err(WalError::io(OPENING, &run[0].file.path))?);
         }
         let bytes = self.encode(turn, &runs).await.map_err(WalError::io(WRITE, path))?;

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -51,15 +52,15 @@ impl DirectFile {
         Begun(Step::Write(file::begin(&self.0, bytes, position, Durability::Dsync)))
     }
 
-    /// Returns whether the file has lost its last name. Needs no disk access.
-    #[must_use]
-    pub fn is_unlinked(&self) -> bool {
-        rustix::fs::fstat(&*self.0).is_ok_and(|status| status.st_nlink == 0)
-    }
-
     /// Starts a sync that makes all completed writes durable.
     pub fn sync(&self) -> Begun {
         Begun(Step::Sync(file::sync(&self.0)))
+    }
+}
+
+impl AsFd for DirectFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

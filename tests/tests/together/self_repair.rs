@@ -104,6 +104,19 @@ fn no_record_is_lost_if_the_only_active_segment_is_removed_or_replaced_by_a_copy
 }
 
 #[test]
+fn no_record_is_acknowledged_into_a_wal_that_was_replaced_by_a_copy() {
+    let _machine = lock::machine_shared();
+    let mut broker = Broker::start_with("replaced-wal", broker::Options::default().shards(1));
+    let mut connection = broker.connect();
+    connection.ensure_topic("orders");
+    connection.produce("orders", 0, batch(&["before"])).unwrap();
+    let script = "for file in wal/0/*.wal; do cp $file copy && mv copy $file; done";
+    assert_eq!(outcome(Command::new("sh").args(["-c", script]).current_dir(broker.data_dir())).0, Some(0));
+    assert!(connection.produce("orders", 0, batch(&["after"])).is_err());
+    assert!(broker.wait_for_refusal(FORM_TIMEOUT).1.contains("removed or replaced the file"));
+}
+
+#[test]
 #[ignore = "needs root: run tests/run-ignored"]
 fn a_shard_that_hangs_in_its_write_cache_loses_its_clients_and_the_node_its_leaderships() {
     let _machine = lock::machine_shared();

@@ -1,10 +1,13 @@
-//! The identity of a file of the operating system, which does not depend on its name. Blocking.
+//! Finds out whether an open file of the operating system still has its name. Keeps no state.
 
 use std::fs::Metadata;
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
+
+use rustix::fs::{AtFlags, StatxFlags, statx};
 
 /// Distinguishes a file from another that later gets its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,4 +29,22 @@ impl FileId {
             metadata => Ok(Some(Self::of(&metadata?))),
         }
     }
+}
+
+/// Checks a file before a WAL write. Needs no disk access, so a shard may call it.
+///
+/// # Errors
+/// If the file has no name left, so that acknowledged records would be lost with its handle.
+pub fn still_named<F: AsFd>(file: F) -> io::Result<F> {
+    // After a query of the timestamps, the next write would have to update them.
+    match statx(&file, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK) {
+        Ok(status) if status.stx_mask & StatxFlags::NLINK.bits() != 0 && status.stx_nlink == 0 => {
+            Err(displaced())
+        }
+        _ => Ok(file),
+    }
+}
+
+pub(crate) fn displaced() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "another program has removed or replaced the file")
 }

@@ -31,7 +31,8 @@ pub mod uring;
 mod yielding;
 
 pub use aligned::{AlignedBuffer, BLOCK_BYTES};
-pub use file_id::FileId;
+pub(crate) use file_id::displaced;
+pub use file_id::{FileId, still_named};
 pub use origins::origin_of;
 pub use os::OsDisk;
 pub use patient::{RetryOnEmfile, lacks_descriptor};

@@ -28,13 +28,14 @@
 //! write that failed, without side effects, and never the fdatasync.
 
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::Path;
 use std::rc::Rc;
 
 use glommio::GlommioError;
 use glommio::io::{DmaBuffer, DmaFile, OpenOptions};
 
-use super::TurnDevice;
+use super::{TurnDevice, still_named};
 use crate::frame::BLOCK;
 use crate::placing::PlacedWrite;
 use crate::shard_wal::{OPENING, TurnWrite, WRITE, WalError, copy_in_steps};
@@ -99,6 +100,9 @@ impl<P: AsyncFn()> TurnDevice for TurnWriter<P> {
         let path = &turn.path;
         self.open_slot(turn).await.map_err(WalError::io(OPENING, path))?;
         let Some((_, file)) = &self.open else { unreachable!("just opened") };
+        // SAFETY: `file` keeps the descriptor open during the call.
+        still_named(unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) })
+            .map_err(WalError::io(OPENING, path))?;
         let placed = place(&turn.placed, &self.pause).await?;
         let buffer = encode(file, &mut self.pool, turn, &self.pause).await;
         // ORDER: the sync starts only after the write has completed, because io_uring does not order

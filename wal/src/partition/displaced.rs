@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use super::names::{Part, SegmentFiles};
-use crate::disk::{self, Disk, DiskFile, FileId, OpenMode};
+use crate::disk::{self, Disk, DiskFile, FileId, OpenMode, displaced};
 
 const COPY_BYTES: usize = 1 << 20;
 
@@ -55,8 +55,4 @@ fn write_back(disk: &dyn Disk, file: &dyn DiskFile, path: &Path) -> io::Result<(
     }
     copy.fdatasync()?;
     disk::sync_parent(disk, path)
-}
-
-fn displaced() -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, "another program has removed or replaced the file")
 }
