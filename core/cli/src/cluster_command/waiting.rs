@@ -29,6 +29,12 @@ pub(super) fn reasons(access: &Access) -> Vec<String> {
         let addresses = kafka.to_socket_addrs().into_iter().flatten();
         for admin in addresses.filter_map(admin_of) {
             for reason in ask(admin, host_of(kafka), access).unwrap_or_default() {
+                let reason = match reason.contains("did not respond") {
+                    true => format!(
+                        "{kafka}: {reason}; check that node's disk and CPU, and ask another node with -b"
+                    ),
+                    false => reason,
+                };
                 if !reasons.contains(&reason) {
                     reasons.push(reason);
                 }

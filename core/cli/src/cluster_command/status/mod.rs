@@ -210,6 +210,13 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
     let mut problems = Vec::new();
     if view.is_denied {
         problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
+    } else if view.quorum_error.is_some()
+        && answers.values().flatten().any(|answer| is_other_majority(view, answer))
+    {
+        problems.push(
+            "the queried node is cut off from a majority of the nodes; the next lines show its view"
+                .to_owned(),
+        );
     } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
             "the metadata quorum has no reachable leader ({error}): no changes are possible until a \
@@ -246,6 +253,12 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
     partitions(&mut problems, "with replicas that are not in sync", view.under_replicated());
     problems.extend(disagreements(answers));
     problems
+}
+
+/// Returns whether a node lists a majority of the cluster, all of which the queried node considers down.
+fn is_other_majority(view: &View, answer: &MetadataResponse) -> bool {
+    let is_fenced = |id| view.nodes.get(&id).is_some_and(|node| !node.is_up);
+    2 * answer.brokers.iter().filter(|broker| is_fenced(broker.node_id.0)).count() > view.nodes.len()
 }
 
 fn partitions<'a>(problems: &mut Vec<String>, what: &str, found: impl Iterator<Item = &'a Partition>) {
