@@ -123,6 +123,11 @@ fn fresh_seeds_of_lasting_faults() {
     });
 }
 
+#[test]
+fn fresh_seeds_of_lost_directories() {
+    fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::LostDirectories));
+}
+
 /// Bugs that stop clients although a healthy majority exists.
 #[cfg(debug_assertions)]
 #[test]
@@ -134,6 +139,7 @@ fn planted_bugs_of_lasting_faults_are_found() {
         (Bug::ImpairedLeaderStays, LastingFault::Firewall(0b11)),
         (Bug::IncomingLossIgnored, LastingFault::Firewall(0b101)),
         (Bug::CorruptionNotReported, LastingFault::Corruption),
+        (Bug::LostFilesIgnored, LastingFault::LostDirectories),
     ] {
         find_planted(Planted::Within(bug), 0, |seed| RunPlan::with_lasting(seed, fault));
     }

@@ -70,6 +70,13 @@ impl Shard {
             if !matches!(context.driver.leadership(group), Some(Leadership::Leader { .. })) {
                 continue;
             }
+            if context.needs_hung_disk(group) {
+                add(
+                    Kind::PartitionsOffline,
+                    group,
+                    "partitions led by this node reject records, because their quorum needs a hung disk",
+                );
+            }
             let Some(view) = context.placement(group).filter(|view| view.replicas.len() > 1) else {
                 continue;
             };

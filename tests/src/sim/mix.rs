@@ -149,6 +149,8 @@ impl RunPlan {
         Self {
             incident: None,
             lasting: Some(fault),
+            // A direct write to a missing file stops the node.
+            places: plan.places && fault != LastingFault::LostDirectories,
             operations: 900,
             rights: false,
             clock_jumps: false,

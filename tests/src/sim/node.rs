@@ -190,8 +190,12 @@ impl Node {
             are_files_hung: false,
             slow_write_us: 0,
             scrubs: plan.lasting.is_some_and(|fault| {
-                matches!(fault, super::LastingFault::Corruption | super::LastingFault::CrashDuringRepair)
-                    || plan.seed.is_multiple_of(5)
+                matches!(
+                    fault,
+                    super::LastingFault::Corruption
+                        | super::LastingFault::CrashDuringRepair
+                        | super::LastingFault::LostDirectories
+                ) || plan.seed.is_multiple_of(5)
             }),
             denied: None,
             destroyed: Destroyed::default(),

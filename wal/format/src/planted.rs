@@ -199,6 +199,8 @@ pub enum Bug {
     IncomingLossIgnored,
     /// Corruption that a read finds is not reported for repair.
     CorruptionNotReported,
+    /// A running replica that has lost its directory is not replaced.
+    LostFilesIgnored,
 }
 
 #[cfg(debug_assertions)]

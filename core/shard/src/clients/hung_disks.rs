@@ -13,7 +13,7 @@ use crate::message::ProduceOutcome;
 use crate::partition::Waiting;
 
 impl ShardContext {
-    fn needs_hung_disk(&self, group: RaftGroupId) -> bool {
+    pub(crate) fn needs_hung_disk(&self, group: RaftGroupId) -> bool {
         let hangs = |peer| self.node_of(group, peer).is_some_and(|node| self.fitness.hangs_alone(node));
         self.fitness.has_hung_node() && !self.driver.is_quorum(group, |peer| !hangs(peer))
     }

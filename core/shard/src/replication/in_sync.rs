@@ -1,7 +1,7 @@
 //! Computes the ISR of the partitions that this shard leads (core/docs/safety.md, rule 14).
 //!
 //! A voter is in sync if it had the whole log at some time during the last `replica.lag.time.max.ms`, unless its
-//! process is known to be down or its disk hangs. The ISR is cached in the partition, so that a produce request need not
+//! node is down, stays unreachable or has a hung disk. The ISR is cached in the partition, so that a produce request need not
 //! scan Raft's progress trackers. It is recomputed when entries are applied while a follower lags, when a
 //! peer connection comes up or goes down, and when leadership begins. A quiescent Raft group is not checked:
 //! its followers have the whole log, and connection failures are reported separately. Each change is reported
@@ -25,6 +25,9 @@ use crate::partition::in_sync::{Follower, InSync};
 
 /// Interval at which Raft groups with a lagging follower are rechecked.
 const LOOK_EVERY_MS: u64 = 100;
+
+/// The lag that is allowed while a follower's node is unreachable, like the session timeout of a Kafka broker.
+const UNREACHABLE_MS: u64 = 6_000;
 
 /// The Raft groups whose ISR is due to be rechecked.
 #[derive(Debug, Default)]
@@ -118,6 +121,8 @@ impl Replication {
             {
                 *follower = Follower::default();
             }
+            let lag_ms =
+                if is_reached { lag_ms } else { lag_ms.min(context.limits.timing.scaled(UNREACHABLE_MS)) };
             let is_recent = follower.caught_up_ms.is_some_and(|at_ms| now_ms - at_ms <= lag_ms);
             // An unreachable follower needs rechecks only until it has dropped out of the ISR.
             lags |= node != Some(own) && if is_reached { member.matched < end } else { is_recent };

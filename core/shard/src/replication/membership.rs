@@ -198,7 +198,9 @@ impl Replication {
         {
             return Vec::new();
         }
-        self.membership.renewal_at_ms = now_ms + RENEWAL_EVERY_MS;
+        // A running replica holds up its WAL and keeps its Raft group awake.
+        self.membership.renewal_at_ms =
+            now_ms + if context.lost_files.is_empty() { RENEWAL_EVERY_MS } else { 0 };
         let mut asks = Vec::new();
         for topic in context.snapshot.topics.values() {
             for (number, view) in (0i32..).zip(&topic.partitions) {

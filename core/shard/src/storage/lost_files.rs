@@ -7,17 +7,18 @@
 //! Invariants:
 //! - The failed job stays in flight, so nothing more counts as synced, and the WAL keeps the replica's entries.
 //! - The replica is replaced under the same condition as one that is corrupt at startup (core/docs/safety.md,
-//!   rule 37). If that takes too long, the node stops, because its WAL would fill up.
+//!   rule 37). If that takes so long that other partitions wait for the WAL or for memory, the node stops.
 
 use chronik_raft::leadership::Leadership;
 use chronik_wal::partition::{FileDone, FilesError};
+use chronik_wal::planted::{Bug, is_planted};
 use chronik_wal::types::RaftGroupId;
 
 use crate::Shard;
 use crate::context::ShardContext;
 use crate::replication::LeaderContact;
 
-/// Time within which the replica must be replaced.
+/// Time for which other partitions may have to wait for the replacement.
 const REPLACED_WITHIN_MS: u64 = 20_000;
 
 /// A replica that waits for its replacement.
@@ -43,11 +44,13 @@ pub(super) fn write_error(done: &FileDone) -> Option<&FilesError> {
 impl ShardContext {
     /// Begins to replace a replica, if the error calls for that and the other replicas are enough for a quorum.
     pub(super) fn files_lost(&mut self, group: RaftGroupId, error: &FilesError) -> Option<&mut LostFiles> {
-        self.placement(group).filter(|_| error.is_displaced() && self.voter_count(group) > 2)?;
+        self.placement(group).filter(|_| {
+            error.is_displaced() && self.voter_count(group) > 2 && !is_planted(Bug::LostFilesIgnored)
+        })?;
         self.wal.take_ground(group);
         let deadline_ms = self.now.mono_ms + self.limits.timing.scaled(REPLACED_WITHIN_MS);
         Some(self.lost_files.entry(group).or_insert_with(|| {
-            tracing::error!(%error, "a replica has lost files, and is rebuilt from the other replicas");
+            tracing::error!(%error, "a replica has lost files, and is rebuilt as soon as the other replicas have a leader; if they have none, put the files back and restart this node");
             LostFiles { deadline_ms, failed_job: None, leader: None }
         }))
     }
@@ -66,13 +69,15 @@ impl ShardContext {
 impl Shard {
     /// Takes each replica with lost files a step further. Called every second.
     pub(crate) fn proceed_lost_files(&mut self) {
+        let is_short =
+            !self.context.lost_files.is_empty() && (self.waits_for_room() || self.context.wal.is_overdrawn());
         let context = &mut self.context;
         for (group, mut lost) in std::mem::take(&mut context.lost_files) {
             if context.now.mono_ms >= lost.deadline_ms {
-                if let Some(error) = lost.failed_job.as_ref().and_then(write_error) {
+                let Some(error) = lost.failed_job.as_ref().and_then(write_error) else { continue };
+                if is_short {
                     context.files_failed(group, error);
                 }
-                continue;
             }
             if let Some(Leadership::Follower { leader, .. }) = context.driver.leadership(group) {
                 if context.driver.is_quorum(group, |peer| context.reachable(group, peer).is_some()) {

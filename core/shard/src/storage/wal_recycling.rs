@@ -81,6 +81,7 @@ impl Storage {
 
     fn is_damage_in_wal(&self, context: &ShardContext) -> bool {
         context.damaged.values().any(|damaged| damaged.in_wal)
+            || context.lost_files.values().any(|lost| lost.failed_job.is_some())
     }
 
     fn prepare_release(&mut self, context: &mut ShardContext) {

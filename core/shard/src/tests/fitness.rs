@@ -97,9 +97,10 @@ fn a_follower_with_a_hung_disk_does_not_keep_requests_waiting() {
         let leader = cluster.leader(group);
         let follower = cluster[leader].shard.context.partitions[&group].members[1].node.0;
         cluster.advance(2_000);
-        for (is_hung, wait_ms, error) in [(true, 7_000, errors[0]), (true, 10, errors[1]), (false, 10, None)]
+        for (is_hung, wait_ms, error) in [(true, 4_000, errors[0]), (true, 10, errors[1]), (false, 10, None)]
         {
             cluster[follower].hold_turns = is_hung;
+            send(&mut cluster, leader, group);
             cluster.advance(3_000);
             let call = send(&mut cluster, leader, group);
             cluster.advance(wait_ms);
@@ -117,4 +118,20 @@ fn a_dead_follower_of_two_replicas_does_not_cost_clients_their_connection() {
     cluster.advance(5_000);
     let outcome = cluster.fetch(leader, group, 0);
     assert_eq!((outcome.error, outcome.is_orphaned), (ErrorCode::NotLeaderOrFollower, false));
+}
+
+#[test]
+fn an_unreachable_follower_soon_leaves_the_isr() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[("min.insync.replicas", "3")]);
+    let leader = cluster.leader(group);
+    let follower = cluster.others(leader)[0];
+    cluster.kill(follower, false);
+    cluster.notice_down(NodeId(follower), false);
+    cluster.advance(4_000);
+    let call = send(&mut cluster, leader, group);
+    cluster.advance(1_000);
+    assert!(cluster.produced(leader, call).is_none());
+    cluster.advance(2_000);
+    assert_eq!(cluster.produced(leader, call).unwrap().error, ErrorCode::NotEnoughReplicasAfterAppend);
 }

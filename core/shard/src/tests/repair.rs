@@ -260,3 +260,21 @@ fn a_replica_with_lost_files_is_kept_while_the_others_have_no_quorum_without_it(
     assert_eq!(cluster[leader].shard.context.partitions[&group].members, members);
     assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
 }
+
+#[test]
+fn other_topics_are_served_after_a_majority_has_lost_the_directory_of_one() {
+    let (mut cluster, group) = filled("0", &[]);
+    let leader = cluster.leader(group);
+    for node in cluster.others(leader) {
+        cluster[node].disk.remove_dir_all(segments(&cluster[node])[0].0.parent().unwrap()).unwrap();
+    }
+    cluster.produce(leader, group, records_of(&[b"rolls"], WALL_MS + 60_000), Acks::All);
+    cluster.advance(60_000);
+    assert!(cluster.others(leader).into_iter().all(|node| reports(&cluster[node], Kind::ReplicaCorrupt)));
+    let other = cluster.topic("other", 1, &[]);
+    let leader = cluster.leader(other);
+    assert_eq!(
+        cluster.produce(leader, other, records_of(&[b"value"], WALL_MS), Acks::All).error,
+        ErrorCode::None
+    );
+}

@@ -7,6 +7,7 @@ mod prober;
 
 use std::path::{Path, PathBuf};
 
+use chronik_core::shard::Partition;
 use chronik_core_health::{Condition, Kind, Severity};
 use chronik_wal::disk::Disk as _;
 use chronik_wal::partition::log_path;
@@ -51,6 +52,8 @@ pub enum LastingFault {
     Corruption,
     /// The same, and a node crashes or stops while it repairs a segment.
     CrashDuringRepair,
+    /// One node loses the directories of the partitions that keep all their records.
+    LostDirectories,
 }
 
 #[derive(Default)]
@@ -150,6 +153,10 @@ impl World {
                 (0..3).for_each(|node| self.corrupt_segments(node));
                 faulty.clear();
             }
+            LastingFault::LostDirectories => {
+                self.remove_directories(node);
+                faulty.clear();
+            }
         }
         if self.nodes[node].are_files_hung {
             self.count("hung disk");
@@ -157,17 +164,21 @@ impl World {
         self.liveness.faulty = Some(faulty);
     }
 
+    fn remove_directories(&mut self, number: usize) {
+        self.count("bit rot");
+        let node = &self.nodes[number];
+        let replicas = node.hosts.iter().flat_map(|host| host.shard.partitions().values());
+        for replica in replicas.filter(keeps_all).filter(|replica| {
+            replica.members.len() == 3 && replica.files.is_in_older_segment(replica.log_start)
+        }) {
+            node.disk.remove_dir_all(&directory_of(replica)).expect("the directory exists");
+        }
+    }
+
     fn corrupt_segments(&mut self, number: usize) {
         self.count("bit rot");
         let node = &self.nodes[number];
         let replicas = node.hosts.iter().flat_map(|host| host.shard.partitions().values());
-        // Other replicas may have deleted what this one has, unless the topic keeps everything on disk.
-        let keeps_all = |replica: &&chronik_core::shard::Partition| {
-            &*replica.name.topic == prober::TOPIC
-                || replica.config.cleanup_compact
-                    && !replica.name.topic.starts_with("__")
-                    && &*replica.name.topic != super::churn::CHURN
-        };
         for replica in replicas.filter(keeps_all).filter(|replica| replica.group.0 as usize % 3 == number) {
             let files = &replica.files;
             let segments = std::iter::successors(files.segment_bounds(replica.log_start), |last| {
@@ -176,10 +187,7 @@ impl World {
             let closed: Vec<_> =
                 segments.filter(|segment| segment.base_offset < files.synced().segment_base).collect();
             for segment in closed.choose_multiple(&mut self.rng, 2) {
-                let path = log_path(
-                    &Path::new(DATA).join("data").join(files.identity().directory_name()),
-                    segment.base_offset,
-                );
+                let path = log_path(&directory_of(replica), segment.base_offset);
                 let Ok(len @ 1..) = node.disk.file_len(&path) else { continue };
                 match self.rng.random_range(0..4) {
                     0 => node.disk.remove_file(&path).expect("the file exists"),
@@ -226,7 +234,10 @@ impl World {
             LastingFault::SlowDisk => Kind::DiskSlow,
             LastingFault::FullDisk => Kind::DiskFull,
             LastingFault::Firewall(_) => Kind::NodeUnreachable,
-            LastingFault::AllDisksSlow | LastingFault::Corruption | LastingFault::CrashDuringRepair => {
+            LastingFault::AllDisksSlow
+            | LastingFault::Corruption
+            | LastingFault::CrashDuringRepair
+            | LastingFault::LostDirectories => {
                 return self.expect_no_condition();
             }
             LastingFault::Starved => return Ok(()),
@@ -236,4 +247,15 @@ impl World {
             found => Err(format!("no node reports {kind:?} under {fault:?}, but {found:?}")),
         }
     }
+}
+
+/// Other replicas may have deleted what this one has, unless the topic keeps everything on disk.
+fn keeps_all(replica: &&Partition) -> bool {
+    let topic = &*replica.name.topic;
+    topic == prober::TOPIC
+        || replica.config.cleanup_compact && !topic.starts_with("__") && topic != super::churn::CHURN
+}
+
+fn directory_of(replica: &Partition) -> PathBuf {
+    Path::new(DATA).join("data").join(replica.files.identity().directory_name())
 }
