@@ -137,7 +137,7 @@ fn json(view: &View) -> Value {
 /// The Metadata response of each node that is up, or the error from querying it.
 pub(super) type Answers = BTreeMap<i32, Result<MetadataResponse, String>>;
 
-/// Sends a Metadata request to every node that may be up.
+/// Sends a Metadata request to every node that is up.
 fn query_each_node(view: &View, access: &Access) -> Answers {
     let ask = |node: &Node| match Client::send_to_node(&node.address, access, ApiKey::Metadata, &all_topics())
     {
@@ -145,13 +145,7 @@ fn query_each_node(view: &View, access: &Access) -> Answers {
         Ok(None) => Err("does not support Metadata".to_owned()),
         Err(error) => Err(error.to_string()),
     };
-    // Without a majority, the queried node may be the one that is cut off.
-    let is_doubtful = view.quorum_error.is_some() && !view.is_denied;
-    view.nodes
-        .iter()
-        .filter(|(_, node)| node.is_up || is_doubtful)
-        .map(|(id, node)| (*id, ask(node)))
-        .collect()
+    view.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, node)| (*id, ask(node))).collect()
 }
 
 /// Queries each node. While leaders are unknown or differ, looks again for a moment, because that is normal just
@@ -210,13 +204,8 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
     let mut problems = Vec::new();
     if view.is_denied {
         problems.push(format!("the metadata quorum cannot be checked: {DENIED}"));
-    } else if view.quorum_error.is_some()
-        && answers.values().flatten().any(|answer| is_other_majority(view, answer))
-    {
-        problems.push(
-            "the queried node is cut off from a majority of the nodes; the next lines show its view"
-                .to_owned(),
-        );
+    } else if let Some(id) = view.quorum_error.as_ref().and_then(|_| cut_off_node(view, answers)) {
+        problems.push(format!("the queried node reaches no leader of the metadata quorum, and node {id} is cut off from a majority of the nodes"));
     } else if let Some(error) = &view.quorum_error {
         problems.push(format!(
             "the metadata quorum has no reachable leader ({error}): no changes are possible until a \
@@ -225,10 +214,6 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
     }
     for (id, node) in &view.nodes {
         match answers.get(id) {
-            Some(Ok(_)) if !node.is_up && view.quorum_error.is_some() => problems.push(format!(
-                "node {id} ({}) responds to this machine, but is fenced: the queried node is cut off from it, or its disk hangs",
-                node.address
-            )),
             _ if !node.is_up => problems.push(format!("node {id} ({}) is down", node.address)),
             Some(Err(error)) => {
                 problems.push(format!(
@@ -255,10 +240,20 @@ fn problems(view: &View, answers: &Answers) -> Vec<String> {
     problems
 }
 
-/// Returns whether a node lists a majority of the cluster, all of which the queried node considers down.
-fn is_other_majority(view: &View, answer: &MetadataResponse) -> bool {
-    let is_fenced = |id| view.nodes.get(&id).is_some_and(|node| !node.is_up);
-    2 * answer.brokers.iter().filter(|broker| is_fenced(broker.node_id.0)).count() > view.nodes.len()
+/// Returns a node that responds to this machine, but that a majority of the nodes no longer lists.
+fn cut_off_node(view: &View, answers: &Answers) -> Option<i32> {
+    let omissions = |id| {
+        answers
+            .values()
+            .flatten()
+            .filter(|answer| 2 * answer.brokers.len() > view.nodes.len())
+            .filter(|answer| answer.brokers.iter().all(|broker| broker.node_id.0 != id))
+            .count()
+    };
+    answers
+        .iter()
+        .find(|(id, answer)| answer.is_ok() && 2 * omissions(**id) > view.nodes.len())
+        .map(|(id, _)| *id)
 }
 
 fn partitions<'a>(problems: &mut Vec<String>, what: &str, found: impl Iterator<Item = &'a Partition>) {

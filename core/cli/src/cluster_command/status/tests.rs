@@ -201,12 +201,12 @@ fn text_from_a_node_cannot_add_a_line() {
 }
 
 #[test]
-fn a_node_that_responds_is_not_called_down_on_the_word_of_a_minority() {
-    let mut view = View { quorum_error: Some("no leader".to_owned()), ..three() };
-    view.nodes.get_mut(&3).unwrap().is_up = false;
-    let text = health(&view, &agreed(), Vec::new()).text;
-    assert!(
-        text.contains("node 3 (h3:9092) responds to this machine") && !text.contains("is down"),
-        "{text}"
-    );
+fn an_isolated_node_is_named_instead_of_a_lost_quorum() {
+    let (view, mut answers) = (View { quorum_error: Some("no leader".to_owned()), ..three() }, agreed());
+    for answer in answers.values_mut().flatten() {
+        answer.brokers.resize_with(2, Default::default);
+        (1..).zip(&mut answer.brokers).for_each(|(id, broker)| broker.node_id.0 = id);
+    }
+    let text = health(&view, &answers, Vec::new()).text;
+    assert!(text.contains("node 3 is cut off") && !text.contains("no changes are possible"), "{text}");
 }
