@@ -390,7 +390,7 @@ fn planted_bugs_of_producer_state_are_found() {
     // Each entry has the bug, the number of nodes, and the seed to try first. That seed is known to have
     // detected the bug, which keeps the suite fast.
     let bugs = [
-        (Bug::AbortedForgotten, 3, 16),
+        (Bug::AbortedForgotten, 3, 23),
         (Bug::CatchUpStateLost, 3, 13),
         (Bug::ProducersEvicted, 1, 0),
         (Bug::ProducerStateCut, 1, 1),
@@ -530,7 +530,7 @@ fn planted_bugs_of_write_caching_are_found() {
     let bugs = [
         (Bug::EarlyByMajority, 1),
         (Bug::CachedCountsAsMatched, 3),
-        (Bug::CachedInOldTerm, 0),
+        (Bug::CachedInOldTerm, 1),
         (Bug::EarlyAfterChange, 2),
         (Bug::AcknowledgedBeforeCached, 39),
         (Bug::CachedBehindGap, 79),

@@ -143,20 +143,19 @@ impl Replication {
         successors.into_iter().map(|(_, _, node, peer)| (node, peer)).collect()
     }
 
-    /// Transfers the leadership of a replica that has a corrupt segment.
+    /// Transfers the leadership of a replica that has a corrupt segment. Returns the target.
     pub(crate) fn leave_corrupt(
         &self,
         context: &mut ShardContext,
         group: RaftGroupId,
         may_be_intact: impl Fn(NodeId) -> bool,
-    ) {
+    ) -> Option<NodeId> {
         // A transfer to a replica that lags would only block producers.
         let is_ready = |(node, peer): &(NodeId, PeerId)| {
             may_be_intact(*node) && context.driver.is_caught_up(group, *peer)
         };
-        if let Some((_, peer)) = self.successors(context, group).into_iter().find(is_ready) {
-            context.driver.transfer_leader(group, peer);
-        }
+        let (node, peer) = self.successors(context, group).into_iter().find(is_ready)?;
+        context.driver.transfer_leader(group, peer).then_some(node)
     }
 
     /// Fails the transfer requests that have timed out.

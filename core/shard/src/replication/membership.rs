@@ -92,7 +92,7 @@ impl LeaderContact {
 
     /// Returns whether the leader has a quorum without this replica. It would otherwise have stepped down within
     /// two election timeouts.
-    fn has_quorum(&self, context: &ShardContext) -> bool {
+    pub(crate) fn has_quorum(&self, context: &ShardContext) -> bool {
         let timeout_ms = context.limits.timing.election_timeout_ms;
         self.last_ms >= self.first_ms + 3 * timeout_ms && context.now.mono_ms <= self.last_ms + timeout_ms
     }

@@ -12,7 +12,7 @@
 use chronik_raft::leadership::Leadership;
 use chronik_wal::partition::{FileDone, FilesError};
 use chronik_wal::planted::{Bug, is_planted};
-use chronik_wal::types::RaftGroupId;
+use chronik_wal::types::{NodeId, RaftGroupId};
 
 use crate::Shard;
 use crate::context::ShardContext;
@@ -21,9 +21,18 @@ use crate::replication::LeaderContact;
 /// Time for which other partitions may have to wait for the replacement.
 const REPLACED_WITHIN_MS: u64 = 20_000;
 
+/// Time for which a replica ignores its peers before it lets another one try.
+const ATTEMPT_MS: u64 = 4_000;
+
 /// A replica that waits for its replacement.
+#[derive(Default)]
 pub(crate) struct LostFiles {
     deadline_ms: u64,
+    next_step_ms: u64,
+    /// The target of the last leadership transfer.
+    successor: Option<NodeId>,
+    /// Whether a new peer id may have been requested. The replica must then never be part of a quorum again.
+    is_confirmed: bool,
     /// The result of the job that the partition's files still wait for. `None` if only a repair or a compaction
     /// has failed.
     pub(super) failed_job: Option<FileDone>,
@@ -51,7 +60,7 @@ impl ShardContext {
         let deadline_ms = self.now.mono_ms + self.limits.timing.scaled(REPLACED_WITHIN_MS);
         Some(self.lost_files.entry(group).or_insert_with(|| {
             tracing::error!(%error, "a replica has lost files, and is rebuilt as soon as the other replicas have a leader; if they have none, put the files back and restart this node");
-            LostFiles { deadline_ms, failed_job: None, leader: None }
+            LostFiles { deadline_ms, ..LostFiles::default() }
         }))
     }
 
@@ -66,27 +75,51 @@ impl ShardContext {
     }
 }
 
+impl LostFiles {
+    /// Begins or ends an attempt to show that the other replicas have a quorum.
+    fn try_without(&mut self, context: &mut ShardContext, group: RaftGroupId) {
+        let (now_ms, attempt_ms) = (context.now.mono_ms, context.limits.timing.scaled(ATTEMPT_MS));
+        if self.is_confirmed || now_ms < self.next_step_ms {
+            return;
+        }
+        if self.leader.take_if(|_| now_ms < self.deadline_ms).is_some() {
+            // Another replica may be trying the same, so they take turns.
+            let rank =
+                context.partitions[&group].members.iter().filter(|member| member.node < context.node).count();
+            self.next_step_ms = now_ms + rank as u64 * (attempt_ms + attempt_ms / 2);
+        } else if let Some(Leadership::Follower { leader, .. }) = context.driver.leadership(group)
+            && context.driver.is_quorum(group, |peer| context.reachable(group, peer).is_some())
+        {
+            self.leader.get_or_insert_default();
+            self.next_step_ms = now_ms + attempt_ms;
+            // The pre-votes that follow make a quiescent leader send heartbeats.
+            context.driver.peer_silent(group, leader);
+        }
+    }
+}
+
 impl Shard {
     /// Takes each replica with lost files a step further. Called every second.
+    ///
+    /// ORDER: call just before new peer ids are requested.
     pub(crate) fn proceed_lost_files(&mut self) {
         let is_short =
             !self.context.lost_files.is_empty() && (self.waits_for_room() || self.context.wal.is_overdrawn());
         let context = &mut self.context;
         for (group, mut lost) in std::mem::take(&mut context.lost_files) {
+            lost.is_confirmed |= lost.leader.is_some_and(|leader| leader.has_quorum(context));
             if context.now.mono_ms >= lost.deadline_ms {
-                let Some(error) = lost.failed_job.as_ref().and_then(write_error) else { continue };
-                if is_short {
-                    context.files_failed(group, error);
+                match lost.failed_job.as_ref().and_then(write_error) {
+                    Some(error) if is_short => context.files_failed(group, error),
+                    None if !lost.is_confirmed => continue,
+                    _ => {}
                 }
             }
-            if let Some(Leadership::Follower { leader, .. }) = context.driver.leadership(group) {
-                if context.driver.is_quorum(group, |peer| context.reachable(group, peer).is_some()) {
-                    lost.leader.get_or_insert_default();
-                    // The pre-votes that follow make a quiescent leader send heartbeats.
-                    context.driver.peer_silent(group, leader);
-                }
-            } else {
-                self.replication.leave_corrupt(context, group, |_| true);
+            lost.try_without(context, group);
+            if context.led(group).is_ok() {
+                // A successor that has lost files too hands the leadership back.
+                lost.successor =
+                    self.replication.leave_corrupt(context, group, |node| Some(node) != lost.successor);
             }
             context.lost_files.insert(group, lost);
         }

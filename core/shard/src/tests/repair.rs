@@ -261,16 +261,31 @@ fn a_replica_with_lost_files_is_kept_while_the_others_have_no_quorum_without_it(
     assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..12));
 }
 
-#[test]
-fn other_topics_are_served_after_a_majority_has_lost_the_directory_of_one() {
-    let (mut cluster, group) = filled("0", &[]);
-    let leader = cluster.leader(group);
-    for node in cluster.others(leader) {
+/// Removes the partition's directory on these nodes, and makes them notice.
+fn lose_directories(cluster: &mut Cluster, group: RaftGroupId, nodes: &[i32]) {
+    for &node in nodes {
         cluster[node].disk.remove_dir_all(segments(&cluster[node])[0].0.parent().unwrap()).unwrap();
     }
+    let leader = cluster.leader(group);
     cluster.produce(leader, group, records_of(&[b"rolls"], WALL_MS + 60_000), Acks::All);
     cluster.advance(60_000);
-    assert!(cluster.others(leader).into_iter().all(|node| reports(&cluster[node], Kind::ReplicaCorrupt)));
+}
+
+#[test]
+fn two_replicas_that_lose_their_directories_are_rebuilt_in_turn() {
+    for nodes in [[1, 2], [1, 3], [2, 3]] {
+        let (mut cluster, group) = filled("0", &[]);
+        lose_directories(&mut cluster, group, &nodes);
+        assert!(cluster.nodes.iter().all(|rig| rig.shard.conditions().iter().count() == 0), "{nodes:?}");
+        assert_eq!(cluster.read_all(group, 0), Vec::from_iter(0..13));
+    }
+}
+
+#[test]
+fn other_topics_are_served_after_all_nodes_have_lost_the_directory_of_one() {
+    let (mut cluster, group) = filled("0", &[]);
+    lose_directories(&mut cluster, group, &[1, 2, 3]);
+    assert!(cluster.nodes.iter().filter(|rig| reports(rig, Kind::ReplicaCorrupt)).count() >= 2);
     let other = cluster.topic("other", 1, &[]);
     let leader = cluster.leader(other);
     assert_eq!(
