@@ -170,10 +170,3 @@ pub(super) fn expire_producers(context: &mut ShardContext, group: RaftGroupId) {
     let producers = partition.producers.evict_by_timestamp(wall_ms);
     context.limit_hit(Limit::ProducersEvicted, producers);
 }
-
-/// Counts the producers and aborted transactions of the shard, for its limit and its metrics.
-pub(super) fn count_producers(context: &ShardContext) {
-    let tables = || context.partitions.values().map(|partition| &partition.producers);
-    context.metrics.producers.set(tables().map(|table| table.len() as u64).sum());
-    context.metrics.aborted_transactions.set(tables().map(|table| table.aborted_count() as u64).sum());
-}

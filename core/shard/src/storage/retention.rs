@@ -6,7 +6,7 @@ use chronik_wal::types::RaftGroupId;
 
 use super::Storage;
 use super::ground::trim_pool;
-use super::producers::{count_producers, expire_producers};
+use super::producers::expire_producers;
 use crate::context::ShardContext;
 use crate::{Job, JobOwner};
 
@@ -25,19 +25,26 @@ impl Storage {
     /// Unlinks the renamed files whose deletion delay has passed, and checks retention when it is due.
     pub(crate) fn check_retention(&mut self, context: &mut ShardContext) {
         let now_ms = context.now.mono_ms;
-        let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
         // If the disk is low on space, unlink the files without waiting for `file.delete.delay.ms`.
         let due_ms = if context.space.is_low() { u64::MAX } else { now_ms };
-        let unlinks: Vec<_> =
-            context.partitions.values_mut().filter_map(|partition| partition.files.tick(due_ms)).collect();
+        // One pass, because thousands of idle partitions do not fit in the CPU's caches.
+        let (mut unlinks, mut trimmed, mut producers, mut aborted) = (Vec::new(), Vec::new(), 0, 0);
+        for (group, partition) in &mut context.partitions {
+            unlinks.extend(partition.files.tick(due_ms));
+            // Only these have producer state below their log start.
+            trimmed.extend((partition.local_start().0 > 0).then_some(*group));
+            producers += partition.producers.len() as u64;
+            aborted += partition.producers.aborted_count() as u64;
+        }
+        context.metrics.producers.set(producers);
+        context.metrics.aborted_transactions.set(aborted);
         for job in unlinks {
             let job = self.with_pool(context, job);
             context.start_job(JobOwner::Deleted, Job::File(job));
         }
         if context.serves() {
-            groups.iter().for_each(|group| self.spill_producers(context, *group));
+            trimmed.into_iter().for_each(|group| self.spill_producers(context, group));
         }
-        count_producers(context);
         self.release_set_aside(context);
         self.release_idle_regions(context);
         trim_pool(context);
@@ -46,6 +53,7 @@ impl Storage {
             return;
         }
         self.retention_at_ms = now_ms;
+        let groups: Vec<RaftGroupId> = context.partitions.keys().copied().collect();
         groups.into_iter().for_each(|group| apply_retention(context, group));
     }
 }

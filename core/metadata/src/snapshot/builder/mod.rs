@@ -225,10 +225,15 @@ impl SnapshotBuilder {
             .partition(topic, number)
             .and_then(|view| view.leader)
             .is_some_and(|l| l.epoch == epoch);
-        if current && let Some(view) = self.view_mut(topic, number) {
+        // Leaders repeat their reports, and a change copies the whole topic.
+        let differs = self.working.partition(topic, number).is_some_and(|view| *view.in_sync != *in_sync);
+        if current
+            && differs
+            && let Some(view) = self.view_mut(topic, number)
+        {
             view.in_sync = in_sync.into();
-            self.dirty = true;
         }
+        self.dirty |= current;
         current
     }
 
