@@ -501,6 +501,9 @@ impl Shard {
     }
 
     fn wal_job_done(&mut self, done: std::io::Result<()>) {
+        if done.is_ok() && self.context.wal.in_flight().is_none() {
+            self.fitness.disk.segment_progressed();
+        }
         if let Err(error) = self.context.wal.job_done(done, self.context.now.mono_ms) {
             self.context.fail(format!("preparing a WAL segment: {error}"));
         }

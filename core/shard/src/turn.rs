@@ -106,6 +106,7 @@ impl Shard {
             && let Some(turn) = self.context.wal.start_turn()
         {
             self.pacing.written_at_ms = now.mono_ms;
+            self.fitness.disk.write_started(turn.written_len());
             self.context.metrics.wal_bytes.add(turn.padded_len as u64);
             self.context.metrics.file_bytes.add(turn.placed_len() as u64);
             self.storage.placed(turn.placed_len());

@@ -11,6 +11,11 @@ const WAL_STALL_MS: u64 = 3_000;
 /// The same for a job on partition files, which also waits for the I/O scheduler.
 const FILE_STALL_MS: u64 = 5_000;
 
+/// A working disk writes at least this much per second. A larger WAL write extends both times accordingly.
+const BYTES_PER_SECOND_MIN: u64 = 16 << 20;
+/// Number of checks for which that extension lasts, because the batch is then copied to its partition file.
+const EXTENDED_CHECKS: u32 = 30;
+
 /// The result of one check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct DiskSample {
@@ -40,7 +45,11 @@ impl Oldest {
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatch {
     wal: Oldest,
+    /// Like `wal`, but each completed piece of the segment that the write waits for resets it.
+    wal_progress: Oldest,
     files: Oldest,
+    extension_ms: u64,
+    extended_checks: u32,
     writes: u64,
     write_ms: u64,
     /// Whether the disk has rejected the WAL write in flight.
@@ -54,6 +63,19 @@ impl DiskWatch {
         self.last.pending_ms > WAL_STALL_MS
     }
 
+    pub(crate) fn write_started(&mut self, bytes: usize) {
+        let extension_ms = bytes as u64 / BYTES_PER_SECOND_MIN * 1_000;
+        if extension_ms > 0 {
+            (self.extension_ms, self.extended_checks) =
+                (extension_ms.max(self.extension_ms), EXTENDED_CHECKS);
+        }
+    }
+
+    /// Records that a piece of a new WAL segment was written while no WAL write was in flight.
+    pub(crate) fn segment_progressed(&mut self) {
+        self.wal_progress = Oldest::default();
+    }
+
     pub(crate) fn write_done(&mut self, took_ms: u64) {
         self.writes += 1;
         self.write_ms += took_ms;
@@ -63,8 +85,8 @@ impl DiskWatch {
     pub(super) fn check(&mut self, context: &ShardContext) -> DiskSample {
         use JobOwner::{CatchUp, Fetch, Files, Load, Offsets, ReadAhead};
         let (wal, timing) = (&context.wal, context.limits.timing);
-        let wal_ms =
-            self.wal.check((wal.has_pending() || wal.in_flight().is_some()).then_some(wal.durable_turn().0));
+        let write = (wal.has_pending() || wal.in_flight().is_some()).then_some(wal.durable_turn().0);
+        let (waited_ms, wal_ms) = (self.wal.check(write), self.wal_progress.check(write));
         let job = context.jobs.iter().find(|(_, owner)| {
             matches!(
                 owner,
@@ -74,13 +96,17 @@ impl DiskWatch {
         let files_ms = self.files.check(job.map(|(id, _)| id.0));
         let is_full = context.space.is_low() || context.memory.files_are_full || self.is_write_refused;
         let mean_ms = std::mem::take(&mut self.write_ms).checked_div(std::mem::take(&mut self.writes));
+        let stall_ms = |ms| timing.scaled(ms) + self.extension_ms;
         self.last = DiskSample {
-            latency_ms: mean_ms.or((wal_ms > 0).then_some(wal_ms)),
+            latency_ms: mean_ms.or((waited_ms > 0).then_some(waited_ms)),
             pending_ms: wal_ms.max(files_ms),
-            is_stalled: !is_full
-                && (wal_ms >= timing.scaled(WAL_STALL_MS) || files_ms >= timing.scaled(FILE_STALL_MS)),
+            is_stalled: !is_full && (wal_ms >= stall_ms(WAL_STALL_MS) || files_ms >= stall_ms(FILE_STALL_MS)),
             is_full,
         };
+        self.extended_checks = self.extended_checks.saturating_sub(1);
+        if self.extended_checks == 0 {
+            self.extension_ms = 0;
+        }
         self.last
     }
 }

@@ -135,3 +135,31 @@ fn an_unreachable_follower_soon_leaves_the_isr() {
     cluster.advance(2_000);
     assert_eq!(cluster.produced(leader, call).unwrap().error, ErrorCode::NotEnoughReplicasAfterAppend);
 }
+
+#[test]
+fn a_very_large_batch_on_a_working_disk_is_no_stall() {
+    const BYTES: usize = 33 << 20;
+    let mut cluster = Cluster::with(&Setup { wal_max_bytes: 256 << 20, ..Setup::default() });
+    let group = cluster.topic(TOPIC, 1, &[("max.message.bytes", "50000000")]);
+    let leader = cluster.leader(group);
+    let follower = cluster.others(leader)[0];
+    (cluster[follower].hold_turns, cluster[follower].hold_jobs) = (true, true);
+    cluster.ask_produce(leader, group, records_of(&[&vec![7; BYTES]], WALL_MS), Acks::All);
+    let is_stalled = |cluster: &Cluster| cluster[follower].shard.fitness.disk.last.is_stalled;
+
+    // The batch needs a longer WAL segment, of which the disk at first writes one piece per second.
+    let is_written =
+        |cluster: &Cluster| cluster[follower].turn.as_ref().is_some_and(|turn| turn.written_len() > BYTES);
+    let piece_count = (0..10_000).position(|piece| {
+        cluster[follower].write_turn();
+        cluster[follower].run_jobs();
+        cluster.advance(if piece < 8 { 1_000 } else { 1 });
+        assert!(!is_stalled(&cluster), "after {piece} pieces");
+        is_written(&cluster)
+    });
+    assert!(piece_count > Some(5), "{piece_count:?}");
+    cluster.advance(4_000);
+    assert!(!is_stalled(&cluster));
+    cluster.advance(3_000);
+    assert!(is_stalled(&cluster));
+}
