@@ -237,12 +237,12 @@ pub enum Request {
     Produce(ProduceSlice),
     /// Read batches, waiting for them if there are too few.
     Fetch(FetchSlice),
-    /// Like [`Request::Fetch`], from a client that sends its rack (KIP-392). The client may be redirected to
-    /// a nearby replica, and followers serve the request too.
+    /// Like [`Request::Fetch`], from Fetch version 11 on (KIP-392). The client may be redirected to a nearby
+    /// replica, and followers serve the request too.
     FetchFrom {
         /// The partitions to read.
         slice: FetchSlice,
-        /// The client's rack; not empty.
+        /// The client's rack; empty if it has none.
         rack: Arc<str>,
     },
     /// Complete a waiting fetch immediately, with the data that is available.

@@ -393,7 +393,10 @@ impl World {
             ErrorCode::None => *next = end_of(&outcome.records).unwrap_or(offset),
             _ => {}
         }
-        for (_, data) in outcome.records.iter().flat_map(|piece| batches(piece)).flatten() {
+        for (info, data) in outcome.records.iter().flat_map(|piece| batches(piece)).flatten() {
+            if info.is_control() && !info.has_producer_id() && info.next_offset() == outcome.high_watermark {
+                continue;
+            }
             let records = Records::open(data, &DecompressCaps::default()).map_err(|why| why.to_string())?;
             let values =
                 records.iter().flatten().map(|one| (one.offset.0, one.value.unwrap_or_default().to_vec()));

@@ -159,3 +159,28 @@ fn leader_with_a_slow_disk_accepts_offsets_that_a_follower_has_served() {
     cluster[leader].write_turn();
     cluster.wait_until("the node has caught up", |cluster| cluster.high_watermark(leader, group) == 1);
 }
+
+#[test]
+fn a_follower_serves_a_client_without_a_rack_while_it_keeps_up() {
+    let mut cluster = Cluster::new();
+    let group = cluster.topic(TOPIC, 1, &[]);
+    let leader = cluster.leader(group);
+    let follower = cluster.others(leader)[0];
+    cluster.produce(leader, group, value(), Acks::All);
+    cluster.advance(2_000);
+    let current = epoch(&cluster, leader, group);
+    let hint = Some(LeaderHint { node: NodeId(leader), epoch: current });
+    let read = fetch_from(&mut cluster, follower, fetch_item(group, 0), "");
+    assert_eq!((read.error, offsets_in(&read.records), read.leader), (ErrorCode::None, vec![0], hint));
+
+    let outdated = FetchItem { current_epoch: LeaderEpoch(current.0 - 1), ..fetch_item(group, 0) };
+    for item in [outdated, fetch_item(group, 2)] {
+        let rejected = fetch_from(&mut cluster, follower, item, "");
+        assert_eq!((rejected.error, rejected.leader), (ErrorCode::NotLeaderOrFollower, hint));
+    }
+    cluster[follower].hold_turns = true;
+    cluster.produce(leader, group, value(), Acks::All);
+    cluster.advance(6_000);
+    let stuck = fetch_from(&mut cluster, follower, fetch_item(group, 1), "");
+    assert_eq!(stuck.error, ErrorCode::NotLeaderOrFollower);
+}

@@ -26,7 +26,7 @@ use chronik_wal::types::{KafkaOffset, NodeId, RaftGroupId};
 pub(super) use self::ahead::ReadsAhead;
 use self::found::Rest;
 use self::remote::read_remote;
-use self::skipping::{end_marker, hide_empty, skip_to};
+use self::skipping::{MARKER_BYTES, gap_batch, gets_marker, hide_empty, skip_to};
 pub use self::watch::FetchWatch;
 pub(crate) use self::watch::{Marks, Watchers};
 use crate::clients::ClientRequests;
@@ -59,7 +59,7 @@ const RECORDS_PER_BYTE_MAX: u64 = 4;
 pub struct PendingFetch {
     call: Call,
     slice: FetchSlice,
-    /// The client's rack, if it sent one.
+    /// The client's rack, which may be empty. `None` for a Fetch version without racks.
     rack: Option<Arc<str>>,
     outcomes: Vec<FetchOutcome>,
     /// Bytes that count towards `min_bytes`, per item.
@@ -117,11 +117,27 @@ impl PendingFetch {
         self.slice.elsewhere.as_ref().map_or(found, |elsewhere| elsewhere.change(before, found))
     }
 
-    fn decided(&mut self, now_ms: u64) -> bool {
+    /// Returns the items that have found only empty batches, each with whether it gets a transaction marker.
+    fn gaps<'a>(&'a self, context: &'a ShardContext) -> impl Iterator<Item = (usize, &'a Partition, bool)> {
+        self.skipped.iter().filter_map(|&index| {
+            let (item, outcome) = (&self.slice.items[index], &self.outcomes[index]);
+            let is_gap = outcome.error == ErrorCode::None && outcome.bytes() == 0;
+            let partition = context.partitions.get(&item.group).filter(|_| is_gap)?;
+            Some((
+                index,
+                partition,
+                gets_marker(partition, item.offset, self.slice.isolation, self.rack.is_some()),
+            ))
+        })
+    }
+
+    fn decided(&mut self, context: &ShardContext) -> bool {
+        let marker_bytes =
+            self.gaps(context).filter(|(.., is_marker)| *is_marker).count() as u64 * MARKER_BYTES;
         self.now
-            || now_ms >= self.deadline_ms
+            || context.now.mono_ms >= self.deadline_ms
             || self.outcomes.iter().any(FetchOutcome::is_urgent)
-            || self.found_bytes() >= u64::from(self.slice.min_bytes)
+            || self.found_bytes().saturating_add(marker_bytes) >= u64::from(self.slice.min_bytes)
     }
 }
 
@@ -274,19 +290,24 @@ impl ClientRequests {
         let Some(partition) = context.partitions.get(&item.group) else {
             return Source::Done(FetchOutcome::refused(context.absence(item.group)));
         };
-        if let (Some(Leadership::Follower { term, .. }), Some(tail), Some(_)) =
+        if let (Some(Leadership::Follower { term, .. }), Some(tail), Some(rack)) =
             (context.driver.leadership(item.group), context.driver.tail(item.group), rack)
         {
             let log = LeaderLog { term, tail, end: partition.high_watermark };
-            return self.name_leader(context, item.group, partition.read_follower(item, reading, &log));
+            let source = partition.read_follower(item, reading, &log);
+            return match rack.is_empty() {
+                true => self.serve_for_leader(context, item.group, source),
+                false => self.name_leader(context, item.group, source),
+            };
         }
         let (Some(Leadership::Leader { term }), Some(tail)) =
             (context.driver.leadership(item.group), context.driver.tail(item.group))
         else {
             return Source::Done(self.fetch_elsewhere(context, item.group));
         };
-        if let Some(preferred) =
-            rack.and_then(|rack| self.replica_near(context, partition, rack, item.offset))
+        if let Some(preferred) = rack
+            .filter(|rack| !rack.is_empty())
+            .and_then(|rack| self.replica_near(context, partition, rack, item.offset))
         {
             let elsewhere = Source::Done(partition.read_elsewhere(item, term, preferred));
             return self.name_leader(context, item.group, elsewhere);
@@ -294,6 +315,21 @@ impl ClientRequests {
         let end = context.driver.log_end_offset(item.group).unwrap_or_default();
         let source = partition.read(item, reading, &LeaderLog { term, tail, end });
         self.name_leader(context, item.group, source)
+    }
+
+    /// Checks a follower's read for a client without a rack, which takes this node for the leader. Some clients fail
+    /// unless a former leader serves them, as Kafka's does. They are sent away if this replica may be falling behind.
+    fn serve_for_leader(&self, context: &ShardContext, group: RaftGroupId, mut source: Source) -> Source {
+        let is_in_sync = context.placement(group).is_some_and(|view| view.in_sync.contains(&context.node));
+        let (Source::Done(outcome)
+        | Source::Memory(outcome)
+        | Source::Remote(outcome, _)
+        | Source::Files { outcome, .. }) = &mut source;
+        if outcome.is_urgent() || !is_in_sync || context.fitness.of(context.node).impairment.is_some() {
+            return Source::Done(self.fetch_elsewhere(context, group));
+        }
+        outcome.leader = context.leader_hint(group);
+        source
     }
 
     /// Adds the current leader to the outcome if the client's leader epoch is stale.
@@ -431,7 +467,6 @@ impl ClientRequests {
     }
 
     pub(crate) fn decide_fetch(&mut self, context: &mut ShardContext, fetch: u64) {
-        let now_ms = context.now.mono_ms;
         let Some(pending) = self.fetches.get_mut(&fetch) else { return };
         let reading_bytes = (pending.reads * FILE_READ_BYTES_MAX).min(pending.slice.max_bytes as usize);
         let held_bytes = (pending.bytes() + reading_bytes) as u64;
@@ -440,7 +475,7 @@ impl ClientRequests {
         if pending.reads > 0 {
             return;
         }
-        if pending.decided(now_ms) {
+        if pending.decided(context) {
             return self.finish_fetch(context, fetch);
         }
         self.register_fetch(context, fetch);
@@ -470,13 +505,11 @@ impl ClientRequests {
         // ORDER: filter the list of aborted transactions only when all reads have completed. A read in flight
         // could still return records that belong to those transactions.
         pending.outcomes.iter_mut().for_each(FetchOutcome::leave_later_aborted);
-        for place in &pending.skipped {
-            let (item, outcome) = (&pending.slice.items[*place], &mut pending.outcomes[*place]);
-            if outcome.error == ErrorCode::None && outcome.bytes() == 0 {
-                let partition = context.partitions.get(&item.group);
-                outcome.records =
-                    partition.and_then(|partition| end_marker(partition, item.offset)).into_iter().collect();
-            }
+        let batches = pending.gaps(context).filter_map(|(index, partition, is_marker)| {
+            Some((index, gap_batch(partition, pending.slice.items[index].offset, is_marker)?))
+        });
+        for (index, batch) in batches.collect::<Vec<_>>() {
+            pending.outcomes[index].records = vec![batch];
         }
         if pending.registered {
             context.timers.remove(&(pending.deadline_ms, Timer::Fetch(fetch)));

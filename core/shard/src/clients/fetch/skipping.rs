@@ -6,13 +6,16 @@
 //! response that contains only empty batches. A fetch therefore keeps reading until it has a record, and
 //! consumers see gaps in the offsets, as they do in Kafka.
 //!
-//! Invariant: a response contains an empty batch only as the [`end_marker`] of a fetch that found no record.
+//! Mirrored and restored logs also have empty batches in place of transaction markers and aborted records.
+//!
+//! Invariant: a response contains an empty batch only as the [`gap_batch`] of a fetch that found no record.
 
 use bytes::Bytes;
-use chronik_wal::batch::{peek, removed};
+use chronik_wal::batch::{NO_PRODUCER_ID, NO_TIMESTAMP, assign, peek, removed};
+use chronik_wal::records::Marker;
 use chronik_wal::types::{KafkaOffset, LeaderEpoch};
 
-use crate::message::FetchItem;
+use crate::message::{FetchItem, Isolation};
 use crate::partition::Partition;
 
 /// Removes the hidden batches from `batches`, in which each element is one batch. If all were removed,
@@ -34,11 +37,40 @@ pub(super) fn skip_to(item: &mut FetchItem, offset: KafkaOffset) {
     item.last_fetched_epoch = LeaderEpoch::UNKNOWN;
 }
 
-/// Returns one empty batch that ends at `end`, so that a consumer's position reaches the end offset even
-/// though the last records were removed. Kafka's log cleaner keeps such a batch for the same reason. The
-/// batch spans a single offset, because older sarama advances its position by only one offset after an empty
-/// batch.
-pub(super) fn end_marker(partition: &Partition, end: KafkaOffset) -> Option<Bytes> {
+/// Size of a transaction marker.
+pub(super) const MARKER_BYTES: u64 = 78;
+
+/// Returns whether a fetch that was advanced to `end` without finding a record gets a transaction marker, as it
+/// would have at the end of the original log. librdkafka moves its position past a marker, but not past an
+/// empty batch.
+///
+/// kafka-go, which uses Fetch versions below 11, returns markers to the application as records. These versions
+/// therefore get none for a gap that compaction may have made.
+pub(super) fn gets_marker(
+    partition: &Partition,
+    end: KafkaOffset,
+    isolation: Isolation,
+    is_v11: bool,
+) -> bool {
+    let readable_end = match isolation {
+        Isolation::ReadUncommitted => partition.high_watermark,
+        Isolation::ReadCommitted => partition.last_stable_offset(),
+    };
+    let may_be_compacted =
+        partition.config.cleanup_compact && partition.files.is_in_older_segment(end.plus(-1));
+    end >= readable_end && (is_v11 || !may_be_compacted)
+}
+
+/// Returns a batch that moves a consumer's position to `end`: a commit marker that belongs to no producer, or an
+/// empty batch, such as Kafka's log cleaner keeps. It spans a single offset, because older sarama advances its
+/// position by only one offset after an empty batch.
+pub(super) fn gap_batch(partition: &Partition, end: KafkaOffset, is_marker: bool) -> Option<Bytes> {
     let last = end.plus(-1);
-    Some(removed::in_place_of(last, end, partition.epochs.epoch_at(last)?))
+    let epoch = partition.epochs.epoch_at(last)?;
+    if !is_marker {
+        return Some(removed::in_place_of(last, end, epoch));
+    }
+    let mut marker = Marker { commits: true, coordinator_epoch: 0 }.batch(NO_PRODUCER_ID, -1, NO_TIMESTAMP);
+    assign(&mut marker, last, epoch);
+    Some(marker.freeze())
 }

@@ -184,7 +184,8 @@ impl FetchWatch {
     /// Keeps a summary of a read, unless the partition was marked meanwhile.
     pub fn end_read(&mut self, item: FetchItem, outcome: &FetchOutcome) {
         let FetchOutcome { high_watermark, last_stable_offset, log_start_offset, .. } = *outcome;
-        let is_ordinary = !outcome.is_urgent() && item.offset <= high_watermark;
+        // A follower that names the leader decides at each fetch whether it still serves the client.
+        let is_ordinary = !outcome.is_urgent() && outcome.leader.is_none() && item.offset <= high_watermark;
         if let Some(state @ State::Reading) = self.partitions.get_mut(&item.group).filter(|_| is_ordinary) {
             *state = State::Known(Summary {
                 item,

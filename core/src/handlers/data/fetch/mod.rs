@@ -87,7 +87,7 @@ pub fn start(
     };
     let next = SessionPosition { epoch: next_epoch(position.epoch), ..position };
     let (api, is_incremental, connection_id) = (header.api.name(), plan.incremental, connection.id);
-    let rack = Some(&*request.rack_id).filter(|rack| header.api_version >= RACK_FROM && !rack.is_empty());
+    let rack = Some(&*request.rack_id).filter(|_| header.api_version >= RACK_FROM);
     let partition_count = context.sessions.borrow().size_of(&plan);
     let watch = context.watches.borrow_mut().take(connection_id, rack, &snapshot, partition_count);
     let mut authorizer =

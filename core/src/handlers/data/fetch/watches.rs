@@ -37,6 +37,7 @@ pub(super) struct ConnectionWatch {
     pub(super) active: Vec<u64>,
     /// Up to two of the shards that own the partitions, which tells whether one owns them all.
     pub(super) owners: Vec<ShardId>,
+    /// `None` for a Fetch version without racks.
     pub(super) rack: Option<Arc<str>>,
     /// The metadata from which the replicas near the rack were chosen.
     selected_from: Weak<Snapshot>,
@@ -62,7 +63,8 @@ impl FetchWatches {
     ) -> Box<ConnectionWatch> {
         let kept = self.by_connection.insert(connection, None).flatten();
         self.partition_count -= kept.as_ref().map_or(0, |watch| watch.partitions.partition_count());
-        let selects = rack.is_some() && snapshot.config.rack_aware_replica_selector;
+        let selects =
+            rack.is_some_and(|rack| !rack.is_empty()) && snapshot.config.rack_aware_replica_selector;
         let usable = kept.filter(|watch| {
             watch.rack.as_deref() == rack
                 && (!selects || watch.selected_from.as_ptr() == Arc::as_ptr(snapshot))
