@@ -12,8 +12,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::executor::Runtime;
 
-/// The oldest kernel whose io_uring has all required features.
-pub const KERNEL_MIN: (u32, u32) = (5, 15);
+/// The oldest upstream kernel that has all required features.
+pub const KERNEL_MIN: (u32, u32) = (5, 14);
 /// Minimum locked memory limit, in bytes. glommio refuses to start with a lower limit.
 pub const MEMLOCK_MIN_BYTES: u64 = 512 << 10;
 /// Alignment and size of the O_DIRECT probe, matching WAL writes.
@@ -23,7 +23,7 @@ const PROBE_BYTES: usize = 4_096;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum PreflightError {
-    #[error("kernel {found} is too old: chronik's use of io_uring needs Linux {}.{} or newer", KERNEL_MIN.0, KERNEL_MIN.1)]
+    #[error("kernel {found} is too old: chronik needs MADV_POPULATE_READ, as in Linux {}.{} or newer", KERNEL_MIN.0, KERNEL_MIN.1)]
     Kernel { found: String },
     #[error(
         "io_uring is switched off on this machine (kernel.io_uring_disabled = {value}): run `sysctl kernel.io_uring_disabled=0`"
@@ -61,7 +61,7 @@ pub enum PreflightError {
 /// # Errors
 /// The first check that fails.
 pub fn check_machine(runtime: Runtime) -> Result<(), PreflightError> {
-    check_kernel(&rustix::system::uname().release().to_string_lossy())?;
+    check_populate()?;
     match runtime {
         Runtime::Epoll => Ok(()),
         // Unlike glommio, this runtime needs no locked memory, so that limit is not checked.
@@ -83,11 +83,23 @@ pub fn choose_runtime() -> Result<(Runtime, Option<PreflightError>), PreflightEr
     })
 }
 
-/// Checks a kernel release such as `6.1.0-18-amd64`.
+/// Probes for the newest kernel feature that chronik needs. The version number says little, because
+/// distributions backport features.
+fn check_populate() -> Result<(), PreflightError> {
+    // SAFETY: the range is empty, so the kernel only checks whether it knows the advice.
+    match unsafe { rustix::mm::madvise(std::ptr::null_mut(), 0, rustix::mm::Advice::LinuxPopulateRead) } {
+        Err(rustix::io::Errno::INVAL) => Err(PreflightError::Kernel {
+            found: rustix::system::uname().release().to_string_lossy().into_owned(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Kept for existing callers. Compares a kernel release such as `6.1.0-18-amd64` with [`KERNEL_MIN`].
 ///
 /// # Errors
-/// If it is older than [`KERNEL_MIN`]. A release that cannot be parsed is accepted, because io_uring itself
-/// is probed next.
+/// If it is older.
+#[doc(hidden)]
 pub fn check_kernel(release: &str) -> Result<(), PreflightError> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {

@@ -50,12 +50,14 @@ fn this_machine_passes() {
 
 #[test]
 fn old_kernels_are_reported() {
-    for good in ["5.15.0", "5.15.0-91-generic", "6.1.0-18-amd64", "6.18.44-fc-v669", "10.0", "strange"] {
+    for good in
+        ["5.14.0-503.el9.x86_64", "5.15.0-91-generic", "6.1.0-18-amd64", "6.18.44-fc-v669", "10.0", "strange"]
+    {
         check_kernel(good).unwrap();
     }
-    for bad in ["5.14.21", "4.19.0-26", "3.10.0-1160.el7.x86_64"] {
+    for bad in ["5.13.19", "4.19.0-26", "3.10.0-1160.el7.x86_64"] {
         let message = check_kernel(bad).unwrap_err().to_string();
-        assert!(message.contains(bad) && message.contains("5.15"), "{message}");
+        assert!(message.contains(bad) && message.contains("5.14"), "{message}");
     }
 }
 
