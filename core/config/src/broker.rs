@@ -304,7 +304,7 @@ mod tests {
             ("log.cleanup.policy", "shred"),
             ("message.max.bytes", "104857601"),
             ("num.partitions", "10001"),
-            ("ssl.keystore.password", "secret"),
+            ("ssl.keystore.key", "secret"),
             ("sasl.server.max.receive.size", "0"),
             ("authorizer.class.name", "a.b.C"),
             ("log.retention.ms", "0"),

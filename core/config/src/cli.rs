@@ -106,7 +106,7 @@ pub struct StoreAccessArgs {
     /// Address of the object store's service. Default: the address that the nodes use.
     #[arg(long, value_name = "URL", env = "CHRONIK_STORE_ENDPOINT", hide_env_values = true)]
     pub store_endpoint: Option<String>,
-    /// Additional CA certificates (PEM) trusted to sign the object store's certificate.
+    /// Additional CA certificates (PEM, JKS or PKCS12) trusted to sign the object store's certificate.
     #[arg(long, value_name = "FILE", env = "CHRONIK_STORE_CA_FILE", hide_env_values = true)]
     #[arg(value_parser = PathBufValueParser::new().map(expand_home))]
     pub store_ca_file: Option<PathBuf>,
@@ -329,10 +329,11 @@ pub struct StartArgs {
     /// Format of the server log: text or json.
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
-    /// This node's certificate chain (PEM), with the node's own certificate first.
+    /// This node's certificate chain: PEM with the node's own certificate first, or a JKS or PKCS12 key store.
     #[arg(long, value_name = "FILE")]
     pub tls_certificate: Option<String>,
-    /// The certificate's private key (PEM, unencrypted).
+    /// The certificate's private key: PEM, or the same key store. Its password is the broker config
+    /// ssl.key.password or ssl.keystore.password.
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<String>,
     /// CA certificates (PEM) trusted to sign client and node certificates.

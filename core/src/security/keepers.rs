@@ -51,9 +51,10 @@ impl CertificateReloaders {
     /// The first item that cannot be used.
     pub fn open(config: &SecurityConfig) -> Result<(Self, NodeSecurity), SecurityError> {
         let (mut listeners, mut gates) = (Vec::new(), BTreeMap::new());
+        let open = |settings| Keeper::with_passwords(settings, &config.passwords);
         for (name, listener) in &config.listeners {
             let place = || format!("listener {name}");
-            let keeper = listener.tls.clone().map(Keeper::new).transpose();
+            let keeper = listener.tls.clone().map(open).transpose();
             let keeper = keeper.map_err(|source| SecurityError::Certificate { place: place(), source })?;
             let gate = Gate {
                 protocol: listener.protocol,
@@ -65,20 +66,20 @@ impl CertificateReloaders {
             gates.insert(name.clone(), Arc::new(gate));
             listeners.extend(keeper.map(|keeper| (place(), keeper)));
         }
-        let admin = config.admin.clone().map(Keeper::new).transpose();
+        let admin = config.admin.clone().map(open).transpose();
         let admin =
             admin.map_err(|source| SecurityError::Certificate { place: "admin endpoint".into(), source })?;
-        let console = config.console.clone().map(Keeper::new).transpose();
+        let console = config.console.clone().map(open).transpose();
         let console =
             console.map_err(|source| SecurityError::Certificate { place: "console".into(), source })?;
         let files = config.links.files.clone().filter(|_| config.links.mode != LinksMode::Plain);
-        let links = files.map(Keeper::for_links).transpose();
+        let links = files.map(|files| Keeper::for_links_with_passwords(files, &config.passwords)).transpose();
         let links =
             links.map_err(|source| SecurityError::Certificate { place: "[tls] links".into(), source })?;
         // When fetching the OAuth signing keys, trust the node's configured CAs in addition to the system's.
         let trusted = config.trusted.clone();
-        let bearer =
-            config.bearer.clone().map(|settings| bearer::Keys::start(settings, trusted)).transpose()?;
+        let start = |settings| bearer::Keys::start_with_passwords(settings, trusted, &config.passwords);
+        let bearer = config.bearer.clone().map(start).transpose()?;
         let mut security = NodeSecurity::new(gates, config.authorization.clone(), bearer);
         let secret = config.token_secret.as_deref().map(Secret::read);
         security.token_secret = secret.transpose().map_err(SecurityError::TokenSecret)?;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chronik_security::client::{ClientLogin, ClientSecurity, property};
+use chronik_security::client::{ClientLogin, ClientSecurity, TokenSource, property};
 use chronik_security::tls::client_of;
 use chronik_text::file::{self, Latin1};
 use rustls::ClientConfig;
@@ -26,6 +26,7 @@ pub struct Access {
     pub tls: Option<Arc<ClientConfig>>,
     security: Arc<ClientSecurity>,
     file: Option<PathBuf>,
+    tokens: Option<Arc<TokenSource>>,
     /// The remedies that error messages suggest.
     pub hints: Hints,
     /// If set, all requests go through this tunnel, and the client opens no socket.
@@ -51,7 +52,7 @@ impl Access {
     fn from_text(bootstrap: Option<&str>, file: Option<PathBuf>, text: &str) -> Result<Self, Error> {
         let place = file.as_deref().unwrap_or(Path::new("")).display();
         let wrong = |error: &dyn std::fmt::Display| Error::Refused(format!("{place}: {error}"));
-        let security = ClientSecurity::from_properties(text).map_err(|error| wrong(&error))?;
+        let (security, tokens) = ClientSecurity::with_token_source(text).map_err(|error| wrong(&error))?;
         let stated = property(text, "bootstrap.servers").map_err(|error| wrong(&error))?;
         let tls = match security.protocol.has_tls() {
             true => Some(client_of(&security).map_err(|error| wrong(&error))?),
@@ -63,6 +64,7 @@ impl Access {
             tls,
             security: Arc::new(security),
             file,
+            tokens: tokens.map(Arc::new),
             hints: Hints::default(),
             tunnel: None,
         })
@@ -75,6 +77,7 @@ impl Access {
             tls: None,
             security: Arc::default(),
             file: None,
+            tokens: None,
             hints: Hints::default(),
             tunnel: None,
         }
@@ -107,13 +110,18 @@ impl Access {
         !self.security.protocol.has_tls() && !self.bootstrap.split(',').all(is_local)
     }
 
-    /// Returns the SASL credentials, if any.
+    /// Returns the SASL credentials for a new session. May request a token from an identity provider.
+    pub(crate) fn current_login(&self) -> Result<Option<ClientLogin>, String> {
+        self.tokens.as_ref().map_or_else(|| Ok(self.login()), |tokens| tokens.login().map(Some))
+    }
+
+    /// Returns the SASL credentials, if any. A token that comes from an identity provider is left empty.
     pub fn login(&self) -> Option<ClientLogin> {
         let login = self.security.login.clone()?;
         // Bearer tokens are short-lived, so re-read the file in case the token in it has been renewed.
         let renewed = || {
             let text = file::read(self.file.as_ref()?, Latin1::Everywhere).ok()?;
-            ClientSecurity::from_properties(&text).ok()?.login
+            ClientSecurity::with_token_source(&text).ok()?.0.login
         };
         match login {
             ClientLogin::Bearer { .. } => Some(renewed().unwrap_or(login)),
@@ -124,7 +132,7 @@ impl Access {
     /// Returns these settings without SASL credentials, to probe what a listener requires.
     pub(crate) fn without_login(&self) -> Self {
         let security = ClientSecurity { login: None, ..ClientSecurity::clone(&self.security) };
-        Self { security: Arc::new(security), ..self.clone() }
+        Self { security: Arc::new(security), tokens: None, ..self.clone() }
     }
 
     /// Returns these settings without TLS and SASL credentials.

@@ -94,7 +94,7 @@ impl Connection {
     }
 
     fn log_in(&mut self) -> io::Result<()> {
-        let Some(credentials) = self.access.login() else { return Ok(()) };
+        let Some(credentials) = self.access.current_login().map_err(io::Error::other)? else { return Ok(()) };
         let lifetime = login::log_in(self, &credentials)?;
         self.renew_at =
             lifetime.and_then(|lifetime| Instant::now().checked_add(login::renew_after(lifetime)));

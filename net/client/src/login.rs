@@ -106,7 +106,11 @@ pub(super) fn mechanisms(connection: &mut Connection) -> io::Result<Option<Strin
 
 fn names(answer: &SaslHandshakeResponse) -> String {
     let names: Vec<&str> = answer.mechanisms.iter().map(StrBytes::as_str).collect();
-    names.join(", ")
+    let unsupported = [("GSSAPI", "Kerberos"), ("AWS_MSK_IAM", "AWS IAM")].into_iter();
+    let notes = unsupported
+        .filter(|(name, _)| names.contains(name))
+        .map(|(_, what)| format!("; chronik does not support {what}"));
+    names.join(", ") + &notes.collect::<String>()
 }
 
 #[cfg(test)]

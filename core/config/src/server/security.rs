@@ -13,7 +13,7 @@ use chronik_security::client::Protocol;
 use chronik_security::sasl::{Mechanism, bearer as tokens};
 #[cfg(doc)]
 use chronik_security::tls::MappingRules;
-use chronik_security::tls::{Files, TlsSettings};
+use chronik_security::tls::{Files, Passwords, TlsSettings};
 
 mod bearer;
 pub(super) mod described;
@@ -52,6 +52,8 @@ pub struct SecurityConfig {
     pub limits: BTreeMap<String, ListenerLimits>,
     /// File with the CA certificates that this node trusts, for any purpose.
     pub trusted: Option<PathBuf>,
+    /// The passwords of the key stores, trust stores and private keys.
+    pub passwords: Passwords,
     /// Warnings about valid but probably unintended settings. One line each, logged at startup.
     pub warnings: Vec<String>,
 }

@@ -8,7 +8,7 @@
 pub(super) struct LoginModule {
     /// The class name without its package, because shaded copies of Kafka's client use other packages.
     pub class: String,
-    options: Vec<(String, String)>,
+    pub options: Vec<(String, String)>,
 }
 
 impl LoginModule {

@@ -11,7 +11,7 @@ use super::properties::Property;
 const KEY_CHARS_MAX: usize = 100;
 
 /// The keys that `settings` reads.
-const READ: [&str; 25] = [
+const READ: [&str; 27] = [
     "sasl.jaas.config",
     "sasl.mechanism",
     "sasl.mechanisms",
@@ -33,15 +33,17 @@ const READ: [&str; 25] = [
     "ssl.keystore.certificate.chain",
     "ssl.keystore.key",
     "ssl.keystore.location",
+    "ssl.keystore.password",
     "ssl.keystore.type",
     "ssl.truststore.certificates",
     "ssl.truststore.location",
+    "ssl.truststore.password",
     "ssl.truststore.type",
 ];
 
 /// Keys that tune another TLS library or apply to servers. Ignoring them does not weaken the connection,
 /// because only TLS 1.2 and 1.3 with strong ciphers are supported.
-const WITHOUT_EFFECT: [&str; 23] = [
+const WITHOUT_EFFECT: [&str; 21] = [
     "sasl.client.callback.handler.class",
     "sasl.enabled.mechanisms",
     "sasl.mechanism.inter.broker.protocol",
@@ -56,7 +58,6 @@ const WITHOUT_EFFECT: [&str; 23] = [
     "ssl.enabled.protocols",
     "ssl.engine.id",
     "ssl.keymanager.algorithm",
-    "ssl.keystore.password",
     "ssl.principal.mapping.rules",
     "ssl.protocol",
     "ssl.provider",
@@ -64,7 +65,6 @@ const WITHOUT_EFFECT: [&str; 23] = [
     "ssl.secure.random.implementation",
     "ssl.sigalgs.list",
     "ssl.trustmanager.algorithm",
-    "ssl.truststore.password",
 ];
 
 /// Prefixes of ignored keys that configure how credentials are fetched and renewed. If authentication depends

@@ -7,6 +7,7 @@
 //! 3. `pem`: certificates and keys embedded in the properties file.
 //! 4. `keys`: the known property keys, and why unknown ones are rejected.
 //! 5. `settings`: conversion of keys and values to [`ClientSecurity`].
+//! 6. `oauth`: tokens from an identity provider.
 //!
 //! # Invariants
 //! - A file that works with Kafka's tools either works here or is rejected with a line that says how to fix
@@ -15,6 +16,7 @@
 
 mod jaas;
 mod keys;
+mod oauth;
 mod pem;
 mod properties;
 mod settings;
@@ -22,6 +24,7 @@ mod settings;
 use std::fmt;
 use std::path::PathBuf;
 
+pub use self::oauth::TokenSource;
 use crate::sasl::{ClientExchange, Mechanism};
 
 /// The security protocol of a listener, which its clients must also use.
@@ -97,13 +100,32 @@ impl Default for ClientSecurity {
 impl ClientSecurity {
     /// Parses the text of a properties file. Keys unrelated to security are ignored.
     ///
-    /// The only file opened here is the OAuth bearer token file, if one is configured. Certificates and keys
-    /// remain [`PemSource`]s.
+    /// Stores and encrypted keys are converted to [`PemSource::Text`]. An OAuth bearer token is read or
+    /// requested once.
     ///
     /// # Errors
     /// The first invalid line, with a suggested fix.
     pub fn from_properties(text: &str) -> Result<Self, PropertiesError> {
+        Self::with_token(Self::with_token_source(text)?)
+    }
+
+    /// Like [`Self::from_properties`], but contacts no identity provider. If tokens come from one, the token in
+    /// the settings is empty, and the source supplies a current one.
+    ///
+    /// # Errors
+    /// As [`Self::from_properties`].
+    pub fn with_token_source(text: &str) -> Result<(Self, Option<TokenSource>), PropertiesError> {
         settings::Settings::new(properties::read(text)?)?.security()
+    }
+
+    fn with_token((mut security, source): (Self, Option<TokenSource>)) -> Result<Self, PropertiesError> {
+        if let Some(source) = source {
+            let failed = |why| {
+                PropertiesError::new(None, why, "check the provider's URL and the client's credentials")
+            };
+            security.login = Some(source.login().map_err(failed)?);
+        }
+        Ok(security)
     }
 
     /// Like `from_properties`, for keys and values that are already split, for example from a command line.
@@ -112,7 +134,7 @@ impl ClientSecurity {
     /// As [`ClientSecurity::from_properties`], without line numbers.
     pub fn from_pairs(pairs: impl Iterator<Item = (String, String)>) -> Result<Self, PropertiesError> {
         let properties = pairs.map(|(key, value)| properties::Property { line: None, key, value }).collect();
-        settings::Settings::new(properties)?.security()
+        Self::with_token(settings::Settings::new(properties)?.security()?)
     }
 }
 
@@ -132,6 +154,14 @@ pub fn property(text: &str, key: &str) -> Result<Option<String>, PropertiesError
 /// If the text is too long or has an invalid escape.
 pub fn all_properties(text: &str) -> Result<Vec<(String, String)>, PropertiesError> {
     Ok(properties::read(text)?.into_iter().map(|one| (one.key, one.value.trim().to_owned())).collect())
+}
+
+/// Parses a broker's JAAS login module. Returns its class without the package, and its options.
+///
+/// # Errors
+/// A description of the problem that does not quote the text.
+pub fn login_module(text: &str) -> Result<(String, Vec<(String, String)>), &'static str> {
+    jaas::parse(text).map(|module| (module.class, module.options))
 }
 
 /// The source of certificates or a key.

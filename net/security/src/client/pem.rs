@@ -7,10 +7,6 @@
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
 
-/// The error for an encrypted key. Callers compare against it, because it is the only error that has its own
-/// suggested fix.
-pub(super) const ENCRYPTED: &str = "the key is encrypted";
-
 /// Line length required by RFC 7468.
 const LINE_CHARS: usize = 64;
 
@@ -31,8 +27,8 @@ pub(super) fn tidy(text: &str, content: Content) -> Result<String, &'static str>
         let (label, block) = block.split_once(DASHES).ok_or("the line with BEGIN does not end in -----")?;
         let end = format!("-----END {label}-----");
         let (body, after) = block.split_once(end.as_str()).ok_or("the line with END is missing")?;
-        if content == Content::Key && (label.contains("ENCRYPTED") || body.contains("ENCRYPTED")) {
-            return Err(ENCRYPTED);
+        if body.contains("ENCRYPTED") {
+            return Err("the key is encrypted in OpenSSL's old format, which is read only from a file");
         }
         if !body.chars().all(|c| c.is_ascii_alphanumeric() || "+/=".contains(c) || c.is_ascii_whitespace()) {
             return Err("the text between BEGIN and END is not Base64");
@@ -91,7 +87,6 @@ mod tests {
             ("-----BEGIN PRIVATE KEY", "BEGIN"),
             ("-----BEGIN PRIVATE KEY----- AA==", "END"),
             ("-----BEGIN PRIVATE KEY----- A?== -----END PRIVATE KEY-----", "Base64"),
-            ("-----BEGIN ENCRYPTED PRIVATE KEY----- AA== -----END ENCRYPTED PRIVATE KEY-----", "encrypted"),
             (
                 "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAA==\n-----END RSA PRIVATE KEY-----",
                 "encrypted",

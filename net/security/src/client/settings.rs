@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use chronik_text::file::{self, Latin1};
 
 use super::jaas::{self, LoginModule};
+use super::oauth::TokenSource;
 use super::pem::{self, Content};
 use super::properties::Property;
 use super::{ClientLogin, ClientSecurity, PemSource, PropertiesError, Protocol, keys};
 use crate::sasl::Mechanism;
+use crate::tls::stores::{self, FilePasswords, Usage};
 
 /// Maximum token size. A server accepts no larger token in one message before authentication.
 const TOKEN_BYTES_MAX: u64 = 256 * 1024;
@@ -34,7 +36,8 @@ impl Settings {
         Ok(Self { properties })
     }
 
-    pub(super) fn security(&self) -> Result<ClientSecurity, PropertiesError> {
+    /// Returns the settings. If there is a token source, their bearer token is empty.
+    pub(super) fn security(&self) -> Result<(ClientSecurity, Option<TokenSource>), PropertiesError> {
         let mut security = ClientSecurity { protocol: self.protocol()?, ..ClientSecurity::default() };
         if let Some(providers) = self.get("config.providers") {
             return Err(wrong(
@@ -49,14 +52,16 @@ impl Settings {
             security.identity = self.identity()?;
             security.verify_host = self.verify_host()?;
         }
+        let mut source = None;
         if security.protocol.has_sasl() {
-            security.login = Some(self.login()?);
+            let (login, tokens) = self.login()?;
+            (security.login, source) = (Some(login), tokens);
         }
-        Ok(security)
+        Ok((security, source))
     }
 
     /// Returns the property with this key unless its value is empty. As in Java, the last occurrence wins.
-    fn get(&self, key: &str) -> Option<&Property> {
+    pub(super) fn get(&self, key: &str) -> Option<&Property> {
         self.properties
             .iter()
             .rev()
@@ -64,7 +69,7 @@ impl Settings {
             .filter(|property| !property.value.is_empty())
     }
 
-    fn first(&self, keys: &[&str]) -> Option<&Property> {
+    pub(super) fn first(&self, keys: &[&str]) -> Option<&Property> {
         keys.iter().find_map(|key| self.get(key))
     }
 
@@ -113,7 +118,7 @@ impl Settings {
                 return Err(wrong(
                     property,
                     problem,
-                    "remove it, and provide certificates and keys as PEM files",
+                    "remove it, and provide certificates and keys as files",
                 ));
             }
         }
@@ -127,12 +132,13 @@ impl Settings {
         }
     }
 
-    fn trusted(&self) -> Result<Option<PemSource>, PropertiesError> {
+    pub(super) fn trusted(&self) -> Result<Option<PemSource>, PropertiesError> {
         if let Some(text) = self.first(&["ssl.truststore.certificates", "ssl.ca.pem"]) {
             return pem_text(text, Content::Certificates).map(Some);
         }
         if let Some(store) = self.get("ssl.truststore.location") {
-            return self.pem_store(store, "ssl.truststore.type").map(Some);
+            let passwords = FilePasswords { store: self.value("ssl.truststore.password"), key: None };
+            return to_plain(pem_file(store), Usage::Trust, &passwords).map(Some);
         }
         // "probe" is librdkafka's value for the system's trusted CAs.
         let file = self.get("ssl.ca.location").filter(|property| property.value != "probe");
@@ -149,10 +155,7 @@ impl Settings {
         let key = source(&["ssl.keystore.key", "ssl.key.pem"], "ssl.key.location", Content::Key)?;
         let identity = match (chain, key, self.get("ssl.keystore.location")) {
             (Some(chain), Some(key), _) => (chain, key),
-            (None, None, Some(store)) => {
-                let both = self.pem_store(store, "ssl.keystore.type")?;
-                (both.clone(), both)
-            }
+            (None, None, Some(store)) => (pem_file(store), pem_file(store)),
             (None, None, None) => return Ok(None),
             (Some(_), None, _) => {
                 let problem = "the client's certificate has no key";
@@ -163,40 +166,15 @@ impl Settings {
                 return Err(PropertiesError::new(None, "the client's key has no certificate", remedy));
             }
         };
-        match self.get("ssl.key.password") {
-            Some(password) => Err(wrong(password, "encrypted keys are not supported", KEY_REMEDY)),
-            None => Ok(Some(identity)),
-        }
+        let passwords =
+            FilePasswords { store: self.value("ssl.keystore.password"), key: self.value("ssl.key.password") };
+        let [chain, key] =
+            [identity.0, identity.1].map(|source| to_plain(source, Usage::Identity, &passwords));
+        Ok(Some((chain?, key?)))
     }
 
-    /// Returns the file of a key store or trust store if it is in PEM format. If no store type is set, Kafka
-    /// assumes JKS, but this function decides by the file extension.
-    fn pem_store(&self, store: &Property, type_key: &str) -> Result<PemSource, PropertiesError> {
-        let stated = self.get(type_key);
-        let ending =
-            Path::new(&store.value).extension().and_then(|ending| ending.to_str()).unwrap_or_default();
-        let is_pem = match stated {
-            Some(stated) => stated.value.eq_ignore_ascii_case("PEM"),
-            None => ["pem", "crt", "cer"].iter().any(|known| known.eq_ignore_ascii_case(ending)),
-        };
-        if is_pem {
-            return Ok(pem_file(store));
-        }
-        let path = &store.value;
-        let convert = if type_key == "ssl.truststore.type" {
-            format!("keytool -list -rfc -keystore '{path}' > store.pem")
-        } else {
-            format!(
-                "keytool -importkeystore -srckeystore '{path}' -destkeystore store.p12 -deststoretype PKCS12 && \
-                 openssl pkcs12 -in store.p12 -nodes -out store.pem"
-            )
-        };
-        let problem = match stated {
-            Some(_) => "is a Java key store, but only PEM is supported",
-            None => "has no type and so defaults to a Java key store, but only PEM is supported",
-        };
-        let remedy = format!("convert it: {convert}; then write {type_key}=PEM and {}=store.pem", store.key);
-        Err(wrong(store, problem, remedy))
+    fn value(&self, key: &str) -> Option<String> {
+        self.get(key).map(|property| property.value.clone())
     }
 
     fn verify_host(&self) -> Result<bool, PropertiesError> {
@@ -216,7 +194,7 @@ impl Settings {
         }
     }
 
-    fn login(&self) -> Result<ClientLogin, PropertiesError> {
+    fn login(&self) -> Result<(ClientLogin, Option<TokenSource>), PropertiesError> {
         let jaas = self.get("sasl.jaas.config");
         let module = jaas
             .map(|property| {
@@ -224,6 +202,7 @@ impl Settings {
             })
             .transpose()?;
         let stated = self.first(&["sasl.mechanism", "sasl.mechanisms"]);
+        self.refuse_unsupported_login(stated, module.as_ref())?;
         let mechanism = match (stated, module.as_ref().map(|module| module.class.as_str())) {
             (Some(stated), _) => stated.value.to_ascii_uppercase(),
             (None, Some("PlainLoginModule")) => "PLAIN".to_owned(),
@@ -235,8 +214,13 @@ impl Settings {
             }
         };
         match mechanism.as_str() {
-            "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" => self.password(mechanism, jaas, module.as_ref()),
-            "OAUTHBEARER" => self.token(),
+            "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" => {
+                Ok((self.password(mechanism, jaas, module.as_ref())?, None))
+            }
+            "OAUTHBEARER" => Ok(match TokenSource::configured(self, module.as_ref())? {
+                Some(source) => (ClientLogin::Bearer { token: String::new() }, Some(source)),
+                None => (self.token()?, None),
+            }),
             _ => {
                 let remedy = "write PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
                 Err(PropertiesError::new(
@@ -246,6 +230,26 @@ impl Settings {
                 ))
             }
         }
+    }
+
+    fn refuse_unsupported_login(
+        &self,
+        mechanism: Option<&Property>,
+        module: Option<&LoginModule>,
+    ) -> Result<(), PropertiesError> {
+        let handler = self.get("sasl.login.callback.handler.class").map_or("", |handler| &handler.value);
+        let name = mechanism.map(|mechanism| mechanism.value.to_ascii_uppercase());
+        let what = match (name.as_deref(), module.map(|module| module.class.as_str())) {
+            (Some("GSSAPI"), _) | (None, Some("Krb5LoginModule")) => "Kerberos",
+            (Some("AWS_MSK_IAM"), _) | (None, Some("IAMLoginModule")) => "AWS IAM",
+            _ if handler.contains(".msk.auth.iam.") => "AWS IAM",
+            _ => return Ok(()),
+        };
+        Err(PropertiesError::new(
+            mechanism.and_then(|mechanism| mechanism.line),
+            format!("sasl.mechanism: {what} is not supported"),
+            "use a listener with SCRAM, PLAIN, OAuth or client certificates",
+        ))
     }
 
     fn password(
@@ -280,20 +284,15 @@ impl Settings {
         }
     }
 
-    /// Reads the OAuth bearer token from a file. Among the token sources that Kafka supports, a file is the
-    /// only one that needs no other server.
+    /// Reads the OAuth bearer token from a file.
     fn token(&self) -> Result<ClientLogin, PropertiesError> {
         let key = "sasl.oauthbearer.token.endpoint.url";
-        let remedy = format!("save a token in a file, and write {key}=file:///PATH");
+        let remedy = format!("set {key} to the provider's https URL, or to file:///PATH of a token");
         let Some(url) = self.get(key) else {
             return Err(PropertiesError::new(None, "OAUTHBEARER has no token", remedy));
         };
         let Some(path) = url.value.strip_prefix("file:") else {
-            return Err(wrong(
-                url,
-                "is not a file URL, and fetching tokens from a server is not supported",
-                remedy,
-            ));
+            return Err(wrong(url, "is not an https, http or file URL", remedy));
         };
         let path = path.strip_prefix("//").unwrap_or(path);
         let token = file::read(path, Latin1::Nowhere)
@@ -312,8 +311,22 @@ impl Settings {
 const PEM_REMEDY: &str =
     "write the PEM from -----BEGIN to END-----, with a \\ at the end of each line but the last";
 
-const KEY_REMEDY: &str = "decrypt the key with: openssl pkey -in ENCRYPTED -out key.pem; use that key instead of the encrypted \
-     one, and remove ssl.key.password";
+/// Converts a store or an encrypted key to PEM text. A file that cannot be read is reported when it is used.
+pub(super) fn to_plain(
+    source: PemSource,
+    usage: Usage,
+    passwords: &FilePasswords,
+) -> Result<PemSource, PropertiesError> {
+    let (origin, bytes) = match &source {
+        PemSource::File(path) => (path.as_path(), crate::tls::pem::read(path).unwrap_or_default()),
+        PemSource::Text(text) => (Path::new("ssl.keystore.key"), text.clone().into_bytes()),
+    };
+    let converted = stores::to_pem(origin, &bytes, usage, passwords).map_err(|error| {
+        let (problem, remedy) = error.into_parts();
+        PropertiesError::new(None, problem, remedy)
+    })?;
+    Ok(converted.map_or(source, PemSource::Text))
+}
 
 /// Builds an error for a property. It shows the key but never the value, which may be secret.
 fn wrong(property: &Property, problem: impl AsRef<str>, remedy: impl Into<String>) -> PropertiesError {
@@ -325,8 +338,7 @@ fn pem_file(property: &Property) -> PemSource {
 }
 
 fn pem_text(property: &Property, content: Content) -> Result<PemSource, PropertiesError> {
-    pem::tidy(&property.value, content).map(PemSource::Text).map_err(|problem| {
-        let remedy = if problem == pem::ENCRYPTED { KEY_REMEDY } else { PEM_REMEDY };
-        wrong(property, problem, remedy)
-    })
+    pem::tidy(&property.value, content)
+        .map(PemSource::Text)
+        .map_err(|problem| wrong(property, problem, PEM_REMEDY))
 }

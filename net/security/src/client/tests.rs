@@ -90,18 +90,6 @@ fn a_plain_file_needs_nothing() {
 }
 
 #[test]
-fn java_stores_are_rejected_with_conversion_instructions() {
-    for store in ["ssl.truststore", "ssl.keystore"] {
-        for (stated, place) in [("", "a.jks"), ("JKS", "a.pem"), ("PKCS12", "a.p12")] {
-            let text = format!("security.protocol=SSL\n{store}.location=/x/{place}\n{store}.type={stated}\n");
-            let refusal = refusal(&text);
-            assert!(refusal.starts_with("line 2: ") && refusal.contains("keytool"), "{refusal}");
-            assert!(refusal.contains(&format!("{store}.type=PEM")), "{refusal}");
-        }
-    }
-}
-
-#[test]
 fn errors_name_the_problem_and_a_fix() {
     let sasl = "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-256\n";
     for (text, problem, remedy) in [
@@ -121,7 +109,11 @@ fn errors_name_the_problem_and_a_fix() {
             "delegation token",
             "SCRAM-SHA-512",
         ),
-        ("security.protocol=SASL_SSL\nsasl.mechanism=GSSAPI", "line 2: sasl.mechanism", "SCRAM"),
+        (
+            "security.protocol=SASL_SSL\nsasl.mechanism=GSSAPI",
+            "line 2: sasl.mechanism: Kerberos is not supported",
+            "SCRAM",
+        ),
         (
             "security.protocol=SASL_SSL\nsasl.jaas.config=a.ScramLoginModule required;",
             "missing",
@@ -129,18 +121,14 @@ fn errors_name_the_problem_and_a_fix() {
         ),
         ("security.protocol=SSL\nssl.key.location=k", "no certificate", "ssl.certificate.location"),
         ("security.protocol=SSL\nssl.certificate.location=k", "no key", "ssl.key.location"),
-        (
-            "security.protocol=SSL\nssl.keystore.location=k.pem\nssl.key.password=x",
-            "encrypted",
-            "openssl pkey",
-        ),
+        ("security.protocol=SASL_SSL\nsasl.mechanism=AWS_MSK_IAM", "AWS IAM is not supported", "SCRAM"),
         ("security.protocol=SSL\nssl.endpoint.identification.algorithm=ldap", "line 2", "https"),
         (
             "security.protocol=SSL\nenable.ssl.certificate.verification=false",
             "anybody",
             "ssl.truststore.location",
         ),
-        ("security.protocol=SSL\nssl.crl.location=x", "revoked", "PEM"),
+        ("security.protocol=SSL\nssl.crl.location=x", "revoked", "as files"),
         ("security.protocol=SSL\nconfig.providers=env", "elsewhere", "write the values"),
     ] {
         let refusal = refusal(text);
@@ -165,7 +153,7 @@ fn a_token_comes_out_of_a_file() {
     let security = read(&text(&url));
     assert_eq!(security.login, Some(ClientLogin::Bearer { token: "abc.def.ghi".to_owned() }));
     assert!(!format!("{security:?}").contains("abc"));
-    assert!(refusal(&text("https://login.example/token")).contains("file:///PATH"));
+    assert!(refusal(&text("https://login.example/token")).contains("has no client id"));
     assert!(refusal(&text("file:///no/such/file")).contains("cannot be read"));
     assert!(refusal(&text("")).contains("no token"));
 }
@@ -185,7 +173,6 @@ fn secrets_do_not_show() {
         "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.jaas.config=a.B required password=\"hunter2",
         "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nsasl.jaas.config=a.B required password=\"hunter2\";",
         "security.protocol=SSL\nssl.keystore.key=hunter2\nssl.keystore.certificate.chain=hunter2",
-        "security.protocol=SSL\nssl.keystore.location=a.pem\nssl.key.password=hunter2",
         "sasl.passwort=hunter2",
         "sasl.password=hunter2\\u12",
     ] {

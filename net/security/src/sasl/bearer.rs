@@ -25,6 +25,7 @@ use super::fetch::{ReadError, Source};
 use super::jwks::{Found, SetError};
 use super::keeper::{self, Shared};
 use super::server::Login;
+use crate::tls::Passwords;
 
 /// The requirements for valid tokens, and the source of their keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +127,15 @@ impl Keys {
     /// fetched in the background, and all tokens are rejected until it arrives. `trusted` is a PEM file with
     /// CAs to trust for that URL, in addition to the system's.
     pub fn start(settings: Settings, trusted: Option<PathBuf>) -> Result<Self, SettingsError> {
+        Self::start_with_passwords(settings, trusted, &Passwords::default())
+    }
+
+    /// Like [`Self::start`], if `trusted` may be a trust store with a password.
+    pub fn start_with_passwords(
+        settings: Settings,
+        trusted: Option<PathBuf>,
+        passwords: &Passwords,
+    ) -> Result<Self, SettingsError> {
         if settings.audience.iter().any(String::is_empty) {
             return Err(SettingsError::Audience);
         }
@@ -135,7 +145,8 @@ impl Keys {
         if settings.subject_claim.is_empty() {
             return Err(SettingsError::SubjectClaim);
         }
-        let source = Source::new(&settings.jwks, trusted).ok_or(SettingsError::Jwks)?;
+        let source = Source::new(&settings.jwks, trusted.map(|file| (file, passwords.clone())))
+            .ok_or(SettingsError::Jwks)?;
         let shared = Arc::new(Shared::default());
         let keeper = keeper::start(source, &shared)?;
         Ok(Self { settings, shared, keeper })

@@ -3,6 +3,7 @@
 //! Blocks for at most [`TIMEOUT`], so only the `keeper` thread calls it. It reads at most [`SET_BYTES_MAX`]
 //! bytes and never follows a redirect to another host.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,10 @@ use rustls_pki_types::pem::PemObject;
 use ureq::http::{Uri, header};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Proxy};
+
+use crate::tls::Passwords;
+use crate::tls::pem::read_plain;
+use crate::tls::stores::Usage;
 
 /// Maximum size of a key set. Real ones are a few kilobytes.
 const SET_BYTES_MAX: u64 = 1024 * 1024;
@@ -35,8 +40,8 @@ pub(crate) enum Source {
     File(PathBuf),
     Provider {
         url: Uri,
-        /// A PEM file with additional trusted CAs.
-        trusted: Option<PathBuf>,
+        /// A file with additional trusted CAs.
+        trusted: Option<(PathBuf, Passwords)>,
         proxy: Option<Proxy>,
     },
 }
@@ -66,7 +71,7 @@ pub enum ReadError {
 
 impl Source {
     /// Parses a path or an `https` URL. Returns `None` for other URLs, and for URLs that contain a password.
-    pub(crate) fn new(text: &str, trusted: Option<PathBuf>) -> Option<Self> {
+    pub(crate) fn new(text: &str, trusted: Option<(PathBuf, Passwords)>) -> Option<Self> {
         if text.is_empty() {
             return None;
         }
@@ -95,8 +100,15 @@ impl Source {
         match self {
             Self::File(path) => read_file(path),
             Self::Provider { url, trusted, proxy } => {
-                let agent = agent(&authorities(trusted.as_deref())?, proxy.clone());
-                read_url(&agent, url.clone())
+                let read = |(path, passwords): &(PathBuf, Passwords)| {
+                    let pem = read_plain(path, Usage::Trust, passwords);
+                    certificates(
+                        path,
+                        &pem.map_err(|error| ReadError::File(path.clone(), io::Error::other(error)))?,
+                    )
+                };
+                let own = trusted.as_ref().map(read).transpose()?.unwrap_or_default();
+                read_url(&agent(&authorities(own)?, proxy.clone(), true), url.clone())
             }
         }
     }
@@ -136,15 +148,15 @@ fn redirected(from: &Uri, location: &str) -> Option<Uri> {
     (to.scheme_str() == Some("https") && to.authority() == Some(authority)).then_some(to)
 }
 
-/// Builds the HTTP agent. It is rebuilt for each hourly fetch, so that new CAs take effect without a restart.
-fn agent(authorities: &[Certificate<'static>], proxy: Option<Proxy>) -> Agent {
+/// Builds the HTTP agent. It is rebuilt for each fetch, so that new CAs take effect without a restart.
+pub(crate) fn agent(authorities: &[Certificate<'static>], proxy: Option<Proxy>, is_https: bool) -> Agent {
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(authorities))
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .build();
     let config = Agent::config_builder()
         .tls_config(tls)
-        .https_only(true)
+        .https_only(is_https)
         .max_redirects(0)
         .proxy(proxy)
         .timeout_global(Some(TIMEOUT))
@@ -152,20 +164,24 @@ fn agent(authorities: &[Certificate<'static>], proxy: Option<Proxy>) -> Agent {
     config.new_agent()
 }
 
-fn authorities(trusted: Option<&Path>) -> Result<Vec<Certificate<'static>>, ReadError> {
+/// Returns these CAs and the system's.
+pub(crate) fn authorities(
+    mut own: Vec<Certificate<'static>>,
+) -> Result<Vec<Certificate<'static>>, ReadError> {
     let system = std::env::var_os("SSL_CERT_FILE")
         .map(PathBuf::from)
         .or_else(|| SYSTEM_CA_BUNDLES.into_iter().map(PathBuf::from).find(|path| path.exists()));
-    let mut authorities = Vec::new();
-    for path in system.as_deref().into_iter().chain(trusted) {
-        let failed = |error| ReadError::Authorities(path.into(), error);
-        let text = file::read(path, Latin1::Everywhere)
-            .map_err(|error| failed(rustls_pki_types::pem::Error::Io(error)))?;
-        for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
-            authorities.push(Certificate::from_der(&certificate.map_err(failed)?).to_owned());
-        }
+    if let Some(path) = system {
+        let text = file::read(&path, Latin1::Everywhere)
+            .map_err(|error| ReadError::Authorities(path.clone(), rustls_pki_types::pem::Error::Io(error)))?;
+        own.extend(certificates(&path, text.as_bytes())?);
     }
-    if authorities.is_empty() { Err(ReadError::NoAuthorities) } else { Ok(authorities) }
+    if own.is_empty() { Err(ReadError::NoAuthorities) } else { Ok(own) }
+}
+
+pub(crate) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<Certificate<'static>>, ReadError> {
+    let all = CertificateDer::pem_slice_iter(pem).map(|der| Ok(Certificate::from_der(&der?).to_owned()));
+    all.collect::<Result<_, _>>().map_err(|error| ReadError::Authorities(path.into(), error))
 }
 
 #[cfg(test)]

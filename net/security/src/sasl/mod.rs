@@ -24,7 +24,7 @@ pub mod bearer;
 pub mod client;
 pub mod credential;
 pub mod delegation;
-mod fetch;
+pub(crate) mod fetch;
 mod hash;
 mod jwks;
 mod keeper;

@@ -74,7 +74,7 @@ fn configuration(
         return Err(TlsError::new(
             "ssl.truststore.location",
             "is not set, and the system's list of CAs is not used",
-            "set it to a PEM file with the CA that signed the server's certificate",
+            "set it to a PEM file or a trust store with the CA that signed the server's certificate",
         ));
     };
     let provider = Arc::new(super::cryptography::fastest());

@@ -16,6 +16,11 @@ impl TlsError {
     pub fn new(place: impl Display, wrong: impl Display, remedy: impl Display) -> Self {
         Self { place: one_line(place), wrong: one_line(wrong), remedy: one_line(remedy) }
     }
+
+    /// Returns the location with the problem, and the remedy.
+    pub(crate) fn into_parts(self) -> (String, String) {
+        (format!("{}: {}", self.place, self.wrong), self.remedy)
+    }
 }
 
 /// Replaces control characters, because line breaks in certificate names or paths could forge log lines.

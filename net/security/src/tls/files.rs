@@ -4,12 +4,12 @@
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// The paths of certificates and keys. All files are PEM.
+/// The paths of certificates and keys: PEM files, or JKS or PKCS12 stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
     /// The certificate: leaf first, then the intermediates.
     pub certificate: PathBuf,
-    /// The certificate's private key, without a password.
+    /// The certificate's private key.
     pub key: PathBuf,
     /// The CAs that may sign the certificates of peers.
     pub trusted: Option<PathBuf>,

@@ -17,6 +17,7 @@ use super::files::{Files, TlsSettings};
 use super::links::{self, LinkIdentity};
 use super::pem::Contents;
 use super::server::{self, ServerIdentity};
+use super::stores::Passwords;
 
 /// The result of a successful reload, for logging.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +33,7 @@ type Build<T> = Box<dyn Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsEr
 /// Keeps an identity up to date with its files. If the files are invalid, the old identity stays in use.
 pub struct Keeper<T = ServerIdentity> {
     files: Files,
+    passwords: Passwords,
     build: Build<T>,
     current: Arc<ArcSwap<T>>,
     /// Fingerprint of the file contents that `current` was built from.
@@ -43,8 +45,13 @@ pub struct Keeper<T = ServerIdentity> {
 impl Keeper<ServerIdentity> {
     /// Loads a listener's identity for the first time.
     pub fn new(settings: TlsSettings) -> Result<Self, TlsError> {
+        Self::with_passwords(settings, &Passwords::default())
+    }
+
+    /// Like [`Self::new`], for files that may have passwords.
+    pub fn with_passwords(settings: TlsSettings, passwords: &Passwords) -> Result<Self, TlsError> {
         let files = settings.files.clone();
-        Self::of(files, move |contents, old| {
+        Self::of(files, passwords, move |contents, old| {
             let new = server::from_contents(&settings, contents, UnixTime::now())?;
             if let Some(old) = old {
                 succeeds(&settings, old, &new)?;
@@ -58,8 +65,13 @@ impl Keeper<ServerIdentity> {
 impl Keeper<LinkIdentity> {
     /// Loads the identity for a node's peer connections for the first time.
     pub fn for_links(files: Files) -> Result<Self, TlsError> {
+        Self::for_links_with_passwords(files, &Passwords::default())
+    }
+
+    /// Like [`Self::for_links`], for files that may have passwords.
+    pub fn for_links_with_passwords(files: Files, passwords: &Passwords) -> Result<Self, TlsError> {
         let paths = files.clone();
-        Self::of(files, move |contents, _| {
+        Self::of(files, passwords, move |contents, _| {
             let new = links::from_contents(&paths, contents, UnixTime::now())?;
             let told = Reloaded { expires_at_s: new.expires_at_s, warnings: new.warnings.clone() };
             Ok((new, told))
@@ -70,12 +82,14 @@ impl Keeper<LinkIdentity> {
 impl<T> Keeper<T> {
     fn of(
         files: Files,
+        passwords: &Passwords,
         build: impl Fn(&Contents, Option<&T>) -> Result<(T, Reloaded), TlsError> + Send + 'static,
     ) -> Result<Self, TlsError> {
-        let contents = Contents::read(&files)?;
+        let contents = Contents::read(&files, passwords)?;
         let (first, _) = build(&contents, None)?;
         Ok(Self {
             files,
+            passwords: passwords.clone(),
             build: Box::new(build),
             current: Arc::new(ArcSwap::from_pointee(first)),
             fingerprint: contents.fingerprint(),
@@ -92,7 +106,7 @@ impl<T> Keeper<T> {
     /// Reloads the files if their contents have changed. Returns `None` if there is nothing to report: the
     /// files are unchanged, or still have the same error.
     pub fn look(&mut self) -> Option<Result<Reloaded, TlsError>> {
-        let answer = Contents::read(&self.files).and_then(|contents| {
+        let answer = Contents::read(&self.files, &self.passwords).and_then(|contents| {
             if contents.fingerprint() == self.fingerprint {
                 return Ok(None);
             }
@@ -113,7 +127,8 @@ impl<T> Keeper<T> {
 
     /// Reloads the files unconditionally and always returns the result. Cached sessions are dropped.
     pub fn reload(&mut self) -> Result<Reloaded, TlsError> {
-        let answer = Contents::read(&self.files).and_then(|contents| self.take_over(&contents));
+        let answer =
+            Contents::read(&self.files, &self.passwords).and_then(|contents| self.take_over(&contents));
         self.fault = answer.as_ref().err().cloned();
         answer
     }

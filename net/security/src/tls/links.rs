@@ -41,7 +41,8 @@ pub struct LinkIdentity {
 /// seconds since 1970. Sessions are never resumed: peer connections are few, and each must be checked against
 /// the current CAs and revocation lists.
 pub fn links(files: &Files) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>, i64), TlsError> {
-    let identity = from_contents(files, &Contents::read(files)?, UnixTime::now())?;
+    let identity =
+        from_contents(files, &Contents::read(files, &super::Passwords::default())?, UnixTime::now())?;
     Ok((identity.server, identity.client, identity.expires_at_s))
 }
 

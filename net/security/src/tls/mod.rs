@@ -3,7 +3,8 @@
 //!
 //! # Files, in reading order
 //! 1. [`files`]: the files and settings that make up a TLS identity. `error`: one-line error messages.
-//! 2. `pem`: parses files into certificates and keys. `certificate`: the fields of a certificate.
+//! 2. `pem`: parses files into certificates and keys. `stores`: JKS, PKCS12 and encrypted keys.
+//!    `certificate`: the fields of a certificate.
 //! 3. `identity`: a certificate with its key, validated before it is used.
 //! 4. [`mod@server`], [`mod@client`], [`mod@links`]: configurations for listeners, clients and peer
 //!    connections. `cryptography`: the choice of crypto library.
@@ -36,13 +37,14 @@ pub mod links;
 pub mod mint;
 pub mod names;
 mod path;
-mod pem;
+pub(crate) mod pem;
 #[cfg(test)]
 mod recipes;
 mod rejection;
 mod revocation;
 pub mod rules;
 pub mod server;
+pub(crate) mod stores;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -57,3 +59,4 @@ pub use mint::{Authority, Issued};
 pub use names::{expires_at_s, principal, subject_name};
 pub use rules::MappingRules;
 pub use server::{ServerIdentity, server};
+pub use stores::Passwords;

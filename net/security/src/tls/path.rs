@@ -4,7 +4,7 @@
 //! rustls's own validator is not used, because it rejects X.509 version 1 and treats every trusted
 //! certificate as a CA. Dates, key strength, purposes and revocation are checked in `trust.rs`.
 //!
-//! Invariants: this is the only module that calls C. A [`Parsed`] never changes after [`Parsed::new`].
+//! Invariants: only this module and `stores/aws_lc.rs` call C. A [`Parsed`] never changes after [`Parsed::new`].
 //! AWS-LC's error queue, which aws-lc-rs shares, is empty when a function returns.
 
 use std::ffi::{CStr, c_int, c_long, c_ulong};
@@ -64,6 +64,33 @@ impl Parsed {
             .map(Self)?;
         parsed.flags();
         (next == der.as_ptr_range().end).then_some(parsed)
+    }
+
+    /// Takes ownership of a certificate. Returns `None` for null.
+    ///
+    /// # Safety
+    /// The caller must own the certificate, and must not use the pointer again.
+    pub(super) unsafe fn from_owned(certificate: *mut sys::X509) -> Option<Self> {
+        let parsed = NonNull::new(certificate).map(Self)?;
+        parsed.flags();
+        Some(parsed)
+    }
+
+    pub(super) fn as_ptr(&self) -> *const sys::X509 {
+        self.0.as_ptr()
+    }
+
+    pub(super) fn to_der(&self) -> Option<Vec<u8>> {
+        let mut der = ptr::null_mut();
+        // SAFETY: the certificate is valid. On success, `der` points to `length` bytes that we own and free.
+        cleared(unsafe {
+            let length = usize::try_from(sys::i2d_X509(self.0.as_ptr(), &raw mut der)).ok();
+            let copy = length
+                .filter(|_| !der.is_null())
+                .map(|length| std::slice::from_raw_parts(der, length).to_vec());
+            sys::OPENSSL_free(der.cast());
+            copy
+        })
     }
 
     fn flags(&self) -> u32 {
@@ -152,10 +179,10 @@ impl Drop for Parsed {
 }
 
 /// A list that borrows certificates.
-struct Stack(*mut sys::OPENSSL_STACK);
+pub(super) struct Stack(pub(super) *mut sys::OPENSSL_STACK);
 
 impl Stack {
-    fn of(certificates: &[&Parsed]) -> Option<Self> {
+    pub(super) fn of(certificates: &[&Parsed]) -> Option<Self> {
         // SAFETY: takes no arguments.
         let stack = Self(unsafe { sys::OPENSSL_sk_new_null() });
         // SAFETY: called only when the stack is not null. The function stores the pointer and does not
@@ -190,7 +217,7 @@ impl Drop for Context {
 }
 
 /// Empties this thread's error queue, and returns its argument.
-fn cleared<T>(result: T) -> T {
+pub(super) fn cleared<T>(result: T) -> T {
     // SAFETY: takes no arguments, and touches this thread's state only.
     unsafe { sys::ERR_clear_error() };
     result

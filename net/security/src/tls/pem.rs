@@ -14,6 +14,7 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyD
 use super::certificate::CertificateFields;
 use super::error::TlsError;
 use super::files::Files;
+use super::stores::{self, Passwords, Usage};
 
 /// The contents of an identity's files. It has no `Debug`, because it includes the key.
 pub(super) struct Contents {
@@ -27,14 +28,17 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Reads all files.
-    pub(crate) fn read(files: &Files) -> Result<Self, TlsError> {
+    /// Reads all files, and converts them to plain PEM.
+    pub(crate) fn read(files: &Files, passwords: &Passwords) -> Result<Self, TlsError> {
+        let identity = |path: &Path| read_plain(path, Usage::Identity, passwords);
+        let trusted = |path| read_plain(path, Usage::Trust, passwords);
+        let certificate = identity(&files.certificate)?;
         Ok(Self {
-            certificate: read(&files.certificate)?,
-            key: read(&files.key)?,
-            trusted: files.trusted.as_deref().map(read).transpose()?,
+            key: if files.key == files.certificate { certificate.clone() } else { identity(&files.key)? },
+            certificate,
+            trusted: files.trusted.as_deref().map(trusted).transpose()?,
             revoked: files.revoked.as_deref().map(read).transpose()?,
-            by_name: files.by_name.iter().map(|path| read(path)).collect::<Result<_, _>>()?,
+            by_name: files.by_name.iter().map(|path| identity(path)).collect::<Result<_, _>>()?,
             warnings: [&files.key]
                 .into_iter()
                 .chain(&files.by_name)
@@ -58,11 +62,18 @@ impl Contents {
     }
 }
 
+/// Reads a file, and converts a store or an encrypted key to plain PEM.
+pub(crate) fn read_plain(path: &Path, usage: Usage, passwords: &Passwords) -> Result<Vec<u8>, TlsError> {
+    let bytes = read(path)?;
+    Ok(stores::to_pem(path, &bytes, usage, &passwords.of(path))?.map_or(bytes, String::into_bytes))
+}
+
 /// Reads a file as text. Binary contents are returned unchanged, so that a later error can name their format.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes =
         File::open(expand_home(path)).and_then(file::read_bytes).map_err(|error| unreadable(path, &error))?;
     match file::decode(&bytes, Latin1::Everywhere) {
+        _ if stores::is_store(&bytes) => Ok(bytes),
         Ok(text) if text.contains("-----BEGIN") => Ok(text.into_bytes()),
         Err(error) if binary_kind(&bytes).is_none() => Err(unreadable(path, &error)),
         _ => Ok(bytes),
@@ -86,7 +97,9 @@ fn unreadable(path: &Path, error: &std::io::Error) -> TlsError {
         path.display().to_string()
     };
     let remedy = match error.kind() {
-        std::io::ErrorKind::InvalidData | std::io::ErrorKind::FileTooLarge => "specify a PEM file",
+        std::io::ErrorKind::InvalidData | std::io::ErrorKind::FileTooLarge => {
+            "specify a PEM file or a key store"
+        }
         _ => "check the path and who owns the file",
     };
     TlsError::new(place, format!("cannot be read: {error}"), remedy)
@@ -128,11 +141,6 @@ pub(super) fn revocations(
 
 /// Returns the first private key in a file.
 pub(super) fn key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let text = String::from_utf8_lossy(bytes);
-    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
-        let remedy = format!("remove the password: openssl pkey -in {} -out NEW_FILE", path.display());
-        return Err(TlsError::new(path.display(), "the private key has a password", remedy));
-    }
     PrivateKeyDer::from_pem_slice(bytes)
         .map_err(|error| wrong_contents_error(path, bytes, "a private key", &error))
 }
@@ -168,13 +176,8 @@ fn wrong_contents_error(path: &Path, bytes: &[u8], wanted: &str, error: &pem::Er
 /// Detects a binary format. Returns the format's name and instructions for converting it to PEM.
 fn binary_kind(bytes: &[u8]) -> Option<(&'static str, &'static str)> {
     match bytes {
-        [0xFE, 0xED, 0xFE, 0xED, ..] => Some((
-            "a Java keystore",
-            "convert it with keytool -importkeystore to PKCS12, then with openssl pkcs12 -nodes",
-        )),
-        [0x30, 0x80..=0x84, ..] => {
-            Some(("binary (DER or PKCS12)", "convert it: openssl pkcs12 -nodes, or openssl x509 -inform der"))
-        }
+        _ if stores::is_store(bytes) => Some(("a key store", "specify a PEM file")),
+        [0x30, 0x80..=0x84, ..] => Some(("binary (DER)", "convert it: openssl x509 -inform der")),
         _ => None,
     }
 }
@@ -198,24 +201,14 @@ mod tests {
     #[test]
     fn error_names_the_actual_file_format() {
         assert_eq!(wrong(b" \n"), "node.pem: is empty; write a certificate into it, as PEM");
-        assert!(wrong(b"\xFE\xED\xFE\xED\0\0\0\x02").starts_with("node.pem: is a Java keystore; convert"));
-        assert!(wrong(b"\x30\x82\x01\x01").starts_with("node.pem: is binary (DER or PKCS12); convert"));
+        assert!(wrong(b"\xFE\xED\xFE\xED\0\0\0\x02").starts_with("node.pem: is a key store; specify"));
+        assert!(wrong(b"\x30\x82\x01\x01").starts_with("node.pem: is binary (DER); convert"));
         assert!(wrong(b"hello").starts_with("node.pem: is not PEM; "));
         let key = b"-----BEGIN PRIVATE KEY-----\nMDEy\n-----END PRIVATE KEY-----\n";
         assert_eq!(wrong(key), "node.pem: holds PRIVATE KEY, not a certificate; specify the right file");
         assert!(wrong(b"-----BEGIN CERTIFICATE-----\nMDEy\n").contains("is corrupt or truncated"));
         let nonsense = b"-----BEGIN CERTIFICATE-----\nMDEy\n-----END CERTIFICATE-----\n";
         assert!(wrong(nonsense).contains("certificate 1 in it cannot be parsed"));
-    }
-
-    #[test]
-    fn error_for_an_encrypted_key_explains_how_to_decrypt_it() {
-        let bytes = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nMDEy\n-----END ENCRYPTED PRIVATE KEY-----\n";
-        let error = key(Path::new("node.key"), bytes).unwrap_err().to_string();
-        assert!(
-            error.starts_with("node.key: the private key has a password; remove the password: openssl pkey"),
-            "{error}"
-        );
     }
 
     #[test]

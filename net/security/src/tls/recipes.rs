@@ -110,7 +110,8 @@ fn assert_accepted(trusted: &str, revoked: &str, chain: &str) {
 #[track_caller]
 fn assert_rejected(trusted: &str, revoked: &str, chain: &str, reason: &str) {
     let (_place, settings) = node(trusted, revoked);
-    let (contents, now) = (Contents::read(&settings.files).unwrap(), UnixTime::now());
+    let (contents, now) =
+        (Contents::read(&settings.files, &super::Passwords::default()).unwrap(), UnixTime::now());
     let trust = Trust::load(&settings.files, &contents, now).unwrap().unwrap();
     let presented = certificates(chain);
     let roles = [Role::Client, Role::Client, Role::Node, Role::Server];

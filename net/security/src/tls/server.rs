@@ -56,7 +56,7 @@ impl ServerIdentity {
 
 /// Reads the files and builds the configuration. Rejects certificates that clients would reject.
 pub fn server(settings: &TlsSettings) -> Result<ServerIdentity, TlsError> {
-    from_contents(settings, &Contents::read(&settings.files)?, UnixTime::now())
+    from_contents(settings, &Contents::read(&settings.files, &super::Passwords::default())?, UnixTime::now())
 }
 
 pub(super) fn from_contents(

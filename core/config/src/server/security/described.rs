@@ -14,11 +14,11 @@ pub(in crate::server) fn rows(config: &SecurityConfig) -> Vec<(&'static str, Str
     let mut row = |name, value: Option<String>| rows.extend(value.map(|value| (name, value)));
     if let Some(files) = &config.links.files {
         row("ssl.keystore.location", Some(files.certificate.display().to_string()));
-        row("ssl.keystore.type", Some("PEM".to_owned()));
+        row("ssl.keystore.type", Some(store_type(&files.certificate)));
     }
     if let Some(trusted) = &config.trusted {
         row("ssl.truststore.location", Some(trusted.display().to_string()));
-        row("ssl.truststore.type", Some("PEM".to_owned()));
+        row("ssl.truststore.type", Some(store_type(trusted)));
     }
     let of_tls =
         |value: fn(&TlsSettings) -> String| common(config, |listener| listener.tls.as_ref().map(value));
@@ -42,6 +42,16 @@ pub(in crate::server) fn rows(config: &SecurityConfig) -> Vec<(&'static str, Str
     row("security.inter.broker.protocol", is_secured.then(|| Protocol::Ssl.name().to_owned()));
     row("authorizer.class.name", config.authorization.as_ref().map(|_| STANDARD_AUTHORIZER.to_owned()));
     rows
+}
+
+/// Returns the format that a file's name suggests.
+fn store_type(file: &std::path::Path) -> String {
+    match file.extension().and_then(|extension| extension.to_str()) {
+        Some("jks") => "JKS",
+        Some("p12" | "pfx") => "PKCS12",
+        _ => "PEM",
+    }
+    .to_owned()
 }
 
 /// Returns the value if it is the same on all listeners that have one.

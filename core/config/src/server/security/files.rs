@@ -1,16 +1,14 @@
 //! Resolves the paths of certificates, keys and CAs from `[tls]`, from a listener's overrides, or from
 //! Kafka's key store configs.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use chronik_security::tls::{Files, TlsSettings};
+use chronik_security::tls::{Files, Passwords, TlsSettings};
 
+use super::kafka::PASSWORDS;
 use super::words::{SWITCH, VERSIONS};
 use crate::server::ServerConfigError;
 use crate::server::settings::{Settings, shown};
-
-/// File extensions that imply PEM when no store type is set.
-const PEM_ENDINGS: [&str; 3] = ["pem", "crt", "cer"];
 
 /// A scope in which files can be configured: the node, or one listener.
 pub(super) struct Level {
@@ -62,17 +60,13 @@ impl Settings {
     /// wins.
     pub(super) fn named_files(&self, levels: &[Level]) -> Result<Named, ServerConfigError> {
         let mut named = Named { by_name: self.paths("tls.by_name"), ..Named::default() };
-        for (at, level) in levels.iter().enumerate() {
+        for level in levels {
             if named.identity.is_none() {
-                named.identity = self.identity(level, &levels[at..])?;
+                named.identity = self.identity(level)?;
             }
             if named.trusted.is_none() {
-                let (own, store) = (level.own("trusted"), level.kafka("ssl.truststore.location"));
-                let read = |key: &str| match *key == *store {
-                    true => self.store(key, "ssl.truststore.type", &levels[at..]),
-                    false => Ok(self.path(key)),
-                };
-                named.trusted = self.agreed(&[own, store.clone()], read)?.map(|(_, path)| path);
+                let keys = [level.own("trusted"), level.kafka("ssl.truststore.location")];
+                named.trusted = self.agreed(&keys, |key| Ok(self.path(key)))?.map(|(_, path)| path);
             }
             named.revoked = named.revoked.or_else(|| self.path(&level.own("revoked")));
         }
@@ -84,6 +78,21 @@ impl Settings {
             return Err(self.error(key, problem));
         }
         Ok(named)
+    }
+
+    /// Adds the passwords of the files that `levels` name. As in Kafka, each config is looked up on its own.
+    pub(super) fn add_passwords(
+        &self,
+        levels: &[Level],
+        passwords: &mut Passwords,
+    ) -> Result<(), ServerConfigError> {
+        let [store, key, trust] =
+            PASSWORDS.map(|config| levels.iter().find_map(|level| self.text(&level.kafka(config))));
+        let Named { identity, trusted, by_name, .. } = self.named_files(levels)?;
+        let identities = identity.into_iter().flat_map(<[PathBuf; 2]>::from).chain(by_name);
+        identities.for_each(|file| passwords.add(&file, store, key));
+        trusted.iter().for_each(|file| passwords.add(file, trust, None));
+        Ok(())
     }
 
     /// Resolves from `levels` the TLS settings that exist only under Kafka's names.
@@ -103,11 +112,7 @@ impl Settings {
     }
 
     /// The certificate and the key of one level.
-    fn identity(
-        &self,
-        level: &Level,
-        types: &[Level],
-    ) -> Result<Option<(PathBuf, PathBuf)>, ServerConfigError> {
+    fn identity(&self, level: &Level) -> Result<Option<(PathBuf, PathBuf)>, ServerConfigError> {
         let names = [level.own("certificate"), level.own("key")];
         let pair = match [self.path(&names[0]), self.path(&names[1])] {
             [Some(certificate), Some(key)] => Some((certificate, key)),
@@ -123,7 +128,7 @@ impl Settings {
             }
         };
         let store_key = level.kafka("ssl.keystore.location");
-        let store = self.store(&store_key, "ssl.keystore.type", types)?.map(|store| (store.clone(), store));
+        let store = self.path(&store_key).map(|store| (store.clone(), store));
         match (pair, store) {
             (Some(pair), Some(store)) if pair != store => {
                 let problem = format!("{} contradicts {}: remove one of them", shown(&store_key), names[0]);
@@ -132,42 +137,4 @@ impl Settings {
             (pair, store) => Ok(pair.or(store)),
         }
     }
-
-    /// Returns the path of a key store, which must be PEM. If no store type is set, the file is assumed to be
-    /// a Java key store, unless its extension indicates PEM.
-    fn store(
-        &self,
-        key: &str,
-        type_config: &str,
-        types: &[Level],
-    ) -> Result<Option<PathBuf>, ServerConfigError> {
-        let Some(path) = self.path(key) else { return Ok(None) };
-        let stated = types.iter().find_map(|level| self.text(&level.kafka(type_config)));
-        let is_pem = match stated {
-            Some(stated) => stated.trim().eq_ignore_ascii_case("PEM"),
-            None => is_named_pem(&path),
-        };
-        if is_pem {
-            return Ok(Some(path));
-        }
-        let convert = match type_config {
-            "ssl.truststore.type" => "keytool -list -rfc -keystore FILE > store.pem",
-            _ => {
-                "keytool -importkeystore -srckeystore FILE -destkeystore store.p12 -deststoretype PKCS12, then \
-                 openssl pkcs12 -in store.p12 -nodes -out store.pem"
-            }
-        };
-        let problem = format!(
-            "{} = {}: this is a Java key store, but only PEM is supported; convert it with {convert}, and \
-             set {type_config} = PEM",
-            shown(key),
-            path.display()
-        );
-        Err(self.error(key, problem))
-    }
-}
-
-fn is_named_pem(path: &Path) -> bool {
-    let ending = path.extension().and_then(|ending| ending.to_str()).unwrap_or_default();
-    PEM_ENDINGS.iter().any(|known| known.eq_ignore_ascii_case(ending))
 }

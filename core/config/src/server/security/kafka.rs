@@ -13,8 +13,12 @@ pub(super) const OPEN_WITHOUT_ACL: &str = "allow.everyone.if.no.acl.found";
 /// Configs of Kafka's authorizer, which are not in its table of broker configs.
 const OF_AUTHORIZER: [&str; 2] = [SUPER_USERS, OPEN_WITHOUT_ACL];
 
+/// Configs that are kept out of the node's broker configs, so that they are never reported.
+pub(super) const PASSWORDS: [&str; 3] =
+    ["ssl.keystore.password", "ssl.key.password", "ssl.truststore.password"];
+
 /// Configs that can be set per listener.
-const OF_LISTENER: [&str; 13] = [
+const OF_LISTENER: [&str; 16] = [
     "max.connection.creation.rate",
     "max.connections",
     "sasl.enabled.mechanisms",
@@ -23,10 +27,13 @@ const OF_LISTENER: [&str; 13] = [
     "ssl.cipher.suites",
     "ssl.client.auth",
     "ssl.enabled.protocols",
+    "ssl.key.password",
     "ssl.keystore.location",
+    "ssl.keystore.password",
     "ssl.keystore.type",
     "ssl.principal.mapping.rules",
     "ssl.truststore.location",
+    "ssl.truststore.password",
     "ssl.truststore.type",
 ];
 /// Configs that can be set per listener and per mechanism.
@@ -53,7 +60,7 @@ pub(in crate::server) fn check(
     value: &str,
     listeners: &[String],
 ) -> Result<Option<String>, String> {
-    if OF_AUTHORIZER.contains(&name) {
+    if OF_AUTHORIZER.contains(&name) || PASSWORDS.contains(&name) {
         return Ok(None);
     }
     let Some(rest) = name.strip_prefix("listener.name.") else {

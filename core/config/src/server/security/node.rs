@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronik_security::acl::AuthorizerRules;
 use chronik_security::client::Protocol;
 use chronik_security::sasl::Mechanism;
-use chronik_security::tls::{ClientAuth, TlsSettings};
+use chronik_security::tls::{ClientAuth, Passwords, TlsSettings};
 
 use super::files::{Level, Named};
 use super::kafka::{OPEN_WITHOUT_ACL, SUPER_USERS};
@@ -34,7 +34,13 @@ impl Settings {
         let takes_tokens = listeners.iter().find(|(_, of)| of.mechanisms.contains(&Mechanism::OauthBearer));
         let bearer = takes_tokens.map(|(name, _)| self.bearer(name)).transpose()?;
         let named = self.named_files(&[Level::of_node()])?;
+        let mut passwords = Passwords::default();
+        self.add_passwords(&[Level::of_node()], &mut passwords)?;
+        for name in listeners.keys() {
+            self.add_passwords(&[Level::of_listener(name), Level::of_node()], &mut passwords)?;
+        }
         Ok(SecurityConfig {
+            passwords,
             links: self.links(&named)?,
             admin: self.http_tls("tls.admin", &named)?,
             console: self.http_tls("tls.console", &named)?,

@@ -48,7 +48,11 @@ fn provider(answers: Vec<String>) -> (Source, Receiver<String>, NamedTempFile) {
             let _ = stream.get_mut().flush();
         }
     });
-    (Source::Provider { url, trusted: Some(trusted.path().into()), proxy: None }, paths, trusted)
+    (
+        Source::Provider { url, trusted: Some((trusted.path().into(), Passwords::default())), proxy: None },
+        paths,
+        trusted,
+    )
 }
 
 fn ok(body: &str) -> String {
@@ -86,7 +90,11 @@ fn sends_no_request_to_a_provider_with_an_untrusted_certificate() {
     let (source, paths, _trusted) = provider(vec![ok("{}")]);
     let Source::Provider { url, .. } = source else { unreachable!() };
     let (_, _, of_another) = provider(Vec::new());
-    let source = Source::Provider { url, trusted: Some(of_another.path().into()), proxy: None };
+    let source = Source::Provider {
+        url,
+        trusted: Some((of_another.path().into(), Passwords::default())),
+        proxy: None,
+    };
     assert!(matches!(source.read(), Err(ReadError::Http(_))));
     assert_eq!(paths.recv().as_deref(), Ok(""));
 }

@@ -128,5 +128,5 @@ fn security_configs_cannot_be_changed_dynamically() {
             assert!(changed.is_err(), "{}", config.name);
         }
     }
-    assert_eq!(honoured, 20);
+    assert_eq!(honoured, 23);
 }

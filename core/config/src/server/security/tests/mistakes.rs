@@ -183,22 +183,6 @@ fn misspelled_keys_and_values_get_a_suggestion() {
 #[test]
 fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
     for (name, value, said) in [
-        (
-            "ssl.keystore.location",
-            "a.jks",
-            "ssl.keystore.location = /etc/chronik/a.jks: this is a Java key store, but only PEM is \
-             supported; convert it with keytool -importkeystore",
-        ),
-        (
-            "ssl.truststore.location",
-            "a.jks",
-            "convert it with keytool -list -rfc -keystore FILE > store.pem, and set ssl.truststore.type = PEM",
-        ),
-        (
-            "ssl.keystore.password",
-            "hunter2",
-            "ssl.keystore.password=[hidden] is not supported by chronik: decrypt the key",
-        ),
         ("ssl.keystore.key", "hunter2", "write the key to a file and set [tls] key to its path"),
         ("sasl.jaas.config", "hunter2", "users are stored in the cluster; create them with kafka-configs.sh"),
         ("listener.name.x.plain.sasl.jaas.config", "hunter2", "users are stored in the cluster"),
@@ -251,8 +235,7 @@ fn unsupported_kafka_configs_are_rejected_with_an_alternative() {
             "the listener of [bind] kafka is always plaintext",
         ),
     ] {
-        let error = refused(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""))
-            .replace("= a.jks", "= /etc/chronik/a.jks");
+        let error = refused(&format!("{PLAIN}[kafka]\n\"{name}\" = \"{value}\""));
         assert!(error.starts_with("node.toml:4: ") && error.contains(said), "{error}");
         assert!(!error.contains("hunter2") && !error.contains('\n'), "{error}");
         let flags = StartArgs { kafka_config: vec![format!("{name}={value}")], ..StartArgs::default() };
