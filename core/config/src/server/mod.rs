@@ -189,7 +189,10 @@ pub fn resolve_all(
         .and_then(|()| settings.read_variables(variables))
         .and_then(|()| settings.read_flags(flags))
         .map_err(|error| vec![error])?;
-    Ok(ServerConfig { node_file: file.map(|(path, _)| path.into()), ..settings.build_or_list()? })
+    let mut config =
+        ServerConfig { node_file: file.map(|(path, _)| path.into()), ..settings.build_or_list()? };
+    config.security.warnings.extend(variables::ignored_warning(variables));
+    Ok(config)
 }
 
 /// Parses `host:port`, with an IPv6 address in brackets.

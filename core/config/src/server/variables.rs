@@ -61,6 +61,22 @@ pub(super) fn check(variables: &BTreeMap<String, String>) -> Result<(), ServerCo
     Ok(())
 }
 
+/// Returns a warning if there are variables that configure a broker in Kafka's images.
+pub(super) fn ignored_warning(variables: &BTreeMap<String, String>) -> Option<String> {
+    let is_broker_config = |name: &&str| {
+        super::import::property_of_variable(name).is_some_and(|config| {
+            config == "zookeeper.connect" || crate::tables::broker_config(&config).is_ok()
+        })
+    };
+    let names: Vec<&str> = variables.keys().map(String::as_str).filter(is_broker_config).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the variables {} are ignored; convert their env file or Compose file with `chronik-server config import`",
+            names.join(", ")
+        )
+    })
+}
+
 /// Whether this is a service discovery variable. Kubernetes and Docker set these in every container for
 /// neighbouring services, including one named `chronik` or `chronik-…`: `CHRONIK_SERVICE_HOST`,
 /// `CHRONIK_PORT=tcp://…`, `CHRONIK_PORT_9092_TCP_ADDR`.
