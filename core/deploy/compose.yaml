@@ -37,7 +37,7 @@ services:
     volumes:
       - chronik1:/var/lib/chronik
     stop_grace_period: 60s
-    restart: on-failure
+    restart: unless-stopped
 
   chronik2:
     image: chronik
@@ -67,7 +67,7 @@ services:
     volumes:
       - chronik2:/var/lib/chronik
     stop_grace_period: 60s
-    restart: on-failure
+    restart: unless-stopped
 
   chronik3:
     image: chronik
@@ -97,7 +97,7 @@ services:
     volumes:
       - chronik3:/var/lib/chronik
     stop_grace_period: 60s
-    restart: on-failure
+    restart: unless-stopped
 
 volumes:
   chronik1:

@@ -87,8 +87,12 @@ podMonitor:
 
 # Whether each node needs a host of its own. Turn this off only for trials: one host failure can then stop a majority.
 onePodPerHost: true
-# Time for which a restarted node must be ready before a rolling restart continues.
+# Time for which a restarted node must be ready before a rolling restart continues. Kubernetes before 1.34
+# ignores it here, and continues as soon as the node is ready.
 minReadySeconds: 10
+# Whether each node's rack is the zone of its host, so that replicas are spread over zones. Needs Kubernetes 1.35, or
+# 1.34 with the feature gate PodTopologyLabelsAdmission; otherwise the nodes have no rack.
+rackFromZone: false
 # DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
 
@@ -96,6 +100,7 @@ clusterDomain: cluster.local
 serviceAccountName: ""
 priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
 nodeSelector: {}
 tolerations: []
 topologySpreadConstraints: []

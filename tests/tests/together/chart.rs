@@ -40,6 +40,7 @@ clusterDomain: k8s.example
 serviceAccountName: chronik
 priorityClassName: high
 podAnnotations: {team: data}
+podLabels: {team: data}
 nodeSelector: {disk: nvme}
 tolerations: [{key: kafka, operator: Exists}]
 topologySpreadConstraints:
@@ -96,6 +97,8 @@ fn wrong_values_are_named() {
         ("--set memory=4", "/memory"),
         ("--set 'removedNodes={3}'", "removedNodes lists node 3"),
         ("--set config.a=1,nodeFile=[kafka]", "move the table's entries to config"),
+        ("--set rackFromZone=true,nodeFile=rack=1", "remove one of them"),
+        ("--set-json 'podLabels={\"app.kubernetes.io/name\":\"x\"}'", "selects its pods"),
         ("--set security.enabled=true", "needs security.tlsSecret"),
         ("--set security.tlsSecret=tls", "set security.enabled=true"),
         (&external(&[9094; 3]), "external.allowInsecure=true"),
@@ -146,7 +149,8 @@ impl Variant {
 
     /// Reads a node's command line, variables and node file as the server does.
     fn node(&self, id: u32) -> ServerConfig {
-        let labels = json!({ "apps.kubernetes.io/pod-index": id.to_string() });
+        let labels =
+            json!({ "apps.kubernetes.io/pod-index": id.to_string(), "topology.kubernetes.io/zone": "z" });
         let pod = json!({ "metadata": { "name": format!("chronik-{id}"), "labels": labels } });
         let (words, variables) = pods::command(&pod, &self.pod()["containers"][0]);
         let cli =
@@ -177,6 +181,10 @@ fn every_variant_is_accepted(kubernetes: &Kubernetes) {
     let three = Variant::accepted(kubernetes, "");
     assert_eq!((three.node(3).node_id.0, three.node(3).peers.len()), (3, 3));
     assert_eq!(three.get("PodDisruptionBudget", "chronik")["spec"]["maxUnavailable"], 1);
+
+    let zoned = Variant::accepted(kubernetes, "--set rackFromZone=true,podLabels.team=data");
+    assert_eq!((zoned.node(1).rack.as_deref(), three.node(1).rack), (Some("z"), None));
+    assert_eq!(zoned.get("StatefulSet", "chronik")["spec"]["template"]["metadata"]["labels"]["team"], "data");
 
     let monitored = "--set podMonitor.enabled=true,podMonitor.credentialsSecret=prometheus";
     let secured = Variant::accepted(kubernetes, &format!("{SECURED} {monitored} -f external.yaml"));

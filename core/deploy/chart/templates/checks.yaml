@@ -22,6 +22,16 @@
 {{- fail "nodeFile has a [kafka] table, and config is set too: move the table's entries to config" }}
 {{- end }}
 
+{{- if and .Values.rackFromZone (regexMatch "(?m)^\\s*rack\\s*=" .Values.nodeFile) }}
+{{- fail "nodeFile sets a rack, and rackFromZone is set too: remove one of them" }}
+{{- end }}
+
+{{- range $key := list "app.kubernetes.io/name" "app.kubernetes.io/instance" }}
+{{- if hasKey ($.Values.podLabels | default dict) $key }}
+{{- fail (printf "podLabels sets %s, by which the StatefulSet selects its pods: remove it" $key) }}
+{{- end }}
+{{- end }}
+
 {{- range $key := list "tlsSecret" "usersSecret" }}
 {{- if and $secured (not (get $.Values.security $key)) }}
 {{- fail (printf "security.enabled needs security.%s: set it to the name of a Secret" $key) }}

@@ -26,6 +26,9 @@ spec:
     metadata:
       labels:
         {{- include "chronik.selector" . | nindent 8 }}
+        {{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       annotations:
         # Restarts the nodes when their node files change.
         checksum/node-files: {{ (include (print .Template.BasePath "/configmap.yaml") . | fromYaml).data | toJson | sha256sum | quote }}
@@ -86,6 +89,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            {{- if .Values.rackFromZone }}
+            - name: CHRONIK_RACK
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            {{- end }}
             - name: CHRONIK_DATA_DIR
               value: /var/lib/chronik/data
             # Always set, because a data directory would otherwise keep its number of shards when `cpus` changes.
