@@ -25,6 +25,21 @@ const PATTERN_BYTES_MAX: usize = 1 << 20;
 /// Prefixes of the topics in which other brokers keep their own state.
 const FOREIGN_PREFIXES: [&str; 3] = ["_redpanda", "_confluent", "__remote_log_metadata"];
 
+/// Prefix of the topics of ksqlDB, which is an ordinary application.
+const KSQL_PREFIX: &str = "_confluent-ksql-";
+
+/// The topic configs that follow the source. They decide which records exist, and which are accepted.
+pub const FOLLOWED_CONFIGS: [&str; 8] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.type",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+];
+
 /// A topic id in JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TopicId(#[serde(with = "uuid_text")] pub Uuid);
@@ -71,7 +86,7 @@ pub fn compile<'a>(patterns: impl IntoIterator<Item = &'a String>) -> Result<Reg
 pub fn is_reserved(topic: &str) -> bool {
     is_internal(topic)
         || topic == CLUSTER_METADATA
-        || FOREIGN_PREFIXES.iter().any(|one| topic.starts_with(one))
+        || (FOREIGN_PREFIXES.iter().any(|one| topic.starts_with(one)) && !topic.starts_with(KSQL_PREFIX))
 }
 
 /// The state of a mirror topic.

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use chronik_net::codec::ErrorCode;
 use chronik_wal::types::RaftGroupId;
 
 use super::source::{Bound, Listing, SourceClient};
@@ -22,6 +21,8 @@ use crate::shard::message::MirrorQuery;
 
 /// Interval between Metadata requests, and the interval while a topic is draining or a request has failed.
 const REFRESH_EVERY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
+
+const RECREATED: &str = "the topic was deleted and created again at the source";
 
 /// A partition of a mirror topic that this node leads.
 #[derive(Clone, Debug, PartialEq)]
@@ -128,10 +129,23 @@ impl Assigner<'_> {
         // After a promotion, the source is expected to go away.
         let is_needed = self.targets.iter().any(|target| target.mirror.phase != Phase::Promoted);
         self.source.board().note(&self.source.name, "reach its source", error.filter(|_| is_needed));
+        self.note_absence(is_well);
         self.assign(cluster_id, is_well);
         self.watch(cluster_id, is_well);
         self.note_missed_tombstones();
         is_well || !is_needed
+    }
+
+    /// Records which topics do not exist at the source. A broker that is still starting lists no broker either.
+    fn note_absence(&self, is_current: bool) {
+        let listing = self.listing.as_ref().filter(|listing| is_current && !listing.brokers.is_empty());
+        let mut board = self.source.board();
+        for target in &self.targets {
+            let Some(progress) = board.partitions.get_mut(&target.group) else { continue };
+            let is_absent = listing.is_some_and(|listing| listing.lacks(&target.topic));
+            progress.absent_since = progress.absent_since.or(Some(Instant::now())).filter(|_| is_absent);
+            progress.was_absent = is_absent || (progress.was_absent && target.mirror.phase != Phase::Failed);
+        }
     }
 
     fn assign(&mut self, cluster_id: &str, is_current: bool) {
@@ -140,7 +154,11 @@ impl Assigner<'_> {
         for (target, listing) in copied.filter_map(|target| Some((target, self.listing.as_ref()?))) {
             let (leader, topic) =
                 (listing.leader(&target.topic, target.partition), listing.topic(&target.topic));
-            let replaced = replacement(listing, cluster_id, target);
+            let was_absent =
+                || self.source.board().partitions.get(&target.group).is_some_and(|one| one.was_absent);
+            let has_returned = topic.is_some() && target.mirror.source_topic_id.0.is_nil() && was_absent();
+            let replaced =
+                replacement(listing, cluster_id, target).or(has_returned.then(|| RECREATED.to_owned()));
             if let Some(why) = replaced.as_ref().filter(|_| is_current) {
                 target.fail(self.source, why);
             }
@@ -225,17 +243,14 @@ pub(super) fn replacement(listing: &Listing, cluster_id: &str, target: &Target) 
         return Some(format!("the source was the cluster {cluster_id}, but is now {}", listing.cluster_id));
     }
     let (before, now) = (target.mirror.source_topic_id.0, listing.topic(&target.topic)?.id);
-    (!before.is_nil() && !now.is_nil() && before != now)
-        .then(|| "the topic was deleted and created again at the source".to_owned())
+    (!before.is_nil() && !now.is_nil() && before != now).then(|| RECREATED.to_owned())
 }
 
 /// Returns why the source names no leader for a partition.
-fn absence(listing: &Listing, target: &Target) -> String {
+pub(super) fn absence(listing: &Listing, target: &Target) -> String {
     match listing.topics.get(&*target.topic) {
-        Some(Ok(_)) => "the partition has no leader at the source".to_owned(),
-        None | Some(Err(ErrorCode::UnknownTopicOrPartition)) => {
-            "the topic does not exist at the source".to_owned()
-        }
+        _ if listing.lacks(&target.topic) => "the topic does not exist at the source".to_owned(),
         Some(Err(error)) => format!("the source responds with {}", error.name()),
+        _ => "the partition has no leader at the source".to_owned(),
     }
 }

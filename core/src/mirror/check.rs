@@ -1,6 +1,7 @@
 //! The job of `mirror check`: finds out what a mirror would copy and what it cannot, and changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use chronik_net::codec::messages::{
     DescribeClientQuotasRequest, DescribeClientQuotasResponse, DescribeUserScramCredentialsRequest,
@@ -12,11 +13,19 @@ use chronik_wal::batch::mirrored::{Cursor, GAP_END_MAX};
 use chronik_wal::types::KafkaOffset;
 use serde::{Deserialize, Serialize};
 
-use super::source::{Bound, Listing, SourceClient, Wanted, fetched};
-use super::topics::{COPIED_CONFIGS, Found};
-use super::{Source, offsets, topics};
+use super::source::{Bound, Configs, Listing, SourceClient, Wanted, fetched};
+use super::topics::Found;
+use super::{Source, acls, groups, topics};
 use crate::metadata::controller::mirrors::SourceTopic;
-use crate::metadata::mirror::Link;
+use crate::metadata::mirror::{Link, compile, is_reserved};
+use crate::metadata::names::{CLUSTER_METADATA, CONSUMER_OFFSETS, is_internal};
+use crate::metadata::snapshot::Snapshot;
+
+/// Time for which a source may respond without records, as it does when it throttles the mirror.
+const PROBE_TIME: Duration = Duration::from_secs(60);
+
+/// A name that no topic has. The error for it shows whether the source hides topics from the mirror.
+const ABSENT_TOPIC: &str = "chronik-mirror-check-of-permissions";
 
 /// A topic that can be mirrored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -62,18 +71,44 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
     };
     let [starts, ends] =
         [Bound::LogStart, Bound::HighWatermark].map(|bound| client.offsets(&listing, all(), bound));
+    let spelling = |name: &str| name.replace('.', "_");
+    let existing: BTreeMap<String, &str> =
+        snapshot.topics.iter().map(|(name, _)| (spelling(name), &**name)).collect();
     for (topic, configs) in &topics {
         let of_topic = (topic.name.clone(), 0)..=(topic.name.clone(), i32::MAX);
         let ranges: Vec<_> = starts
             .range(of_topic)
             .filter_map(|(name, start)| Some((name.1, *start, *ends.get(name)?)))
+            .map(|(index, start, end)| (index, if link.from_latest { end } else { start }, end))
             .collect();
-        if let Err(why) = probe(client, &listing, topic, &ranges) {
+        let obstacle = match existing.get(&spelling(&topic.name)) {
+            Some(other) if *other != topic.name => {
+                Err(format!("its name collides with the topic {other} of this cluster"))
+            }
+            // The records that a mirror has already passed cannot stop it.
+            Some(_) => probe(
+                client,
+                &listing,
+                topic,
+                &ranges.iter().map(|one| (one.0, one.2, one.2)).collect::<Vec<_>>(),
+            ),
+            _ => check_format(configs).and_then(|()| probe(client, &listing, topic, &ranges)),
+        };
+        if let Err(why) = obstacle {
             report.skipped.insert(topic.name.clone(), why);
             continue;
         }
-        let left_out =
-            configs.iter().filter(|(name, (_, is_own))| *is_own && !COPIED_CONFIGS.contains(&name.as_str()));
+        if ranges.len() < topic.partitions {
+            report.left_out.push(format!(
+                "partitions of {} without a leader at the source, until they have one",
+                topic.name
+            ));
+        }
+        let here = snapshot.topic(&topic.name);
+        let is_copied = |name: &String| {
+            topic.configs.contains_key(name) || here.is_some_and(|view| view.overrides.contains_key(name))
+        };
+        let left_out = configs.iter().filter(|(name, (_, is_own))| *is_own && !is_copied(name));
         let checked = CheckedTopic {
             partitions: topic.partitions,
             offsets: ranges.iter().map(|(_, start, end)| end - start).fold(0, i64::saturating_add),
@@ -81,12 +116,24 @@ pub(super) fn run(source: &Source, link: &Link) -> Result<CheckReport, String> {
         };
         report.topics.insert(topic.name.clone(), checked);
     }
-    add_groups(client, &listing, &link.groups, &mut report);
-    add_security(client, link, &mut report);
+    add_hidden_topics(client, &listing, link, &mut report)?;
+    add_groups(client, link, &mut report)?;
+    add_acls(client, link, &snapshot, &mut report);
+    add_users_and_quotas(client, &mut report);
     Ok(report)
 }
 
-/// Fetches the oldest batch of a topic, which shows a missing READ permission or an old record format.
+/// Fails if the source writes a topic's new records in a format older than Kafka 0.11.
+fn check_format(configs: &Configs) -> Result<(), String> {
+    match configs.get("message.format.version") {
+        Some((version, _)) if ["0.8", "0.9", "0.10"].iter().any(|old| version.starts_with(old)) => {
+            Err(format!("its message.format.version is {version}, but a mirror needs 0.11 or newer"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fetches the first wanted batch of each partition, which shows a missing READ permission or an old record format.
 fn probe(
     client: &mut SourceClient,
     listing: &Listing,
@@ -96,54 +143,107 @@ fn probe(
     if ranges.iter().any(|(_, start, _)| *start > GAP_END_MAX) {
         return Err("its log start offset is above 2^42".to_owned());
     }
-    let fullest = ranges.iter().max_by_key(|(_, start, end)| end - start);
-    let Some((&(partition, start, _), leader)) =
-        fullest.and_then(|one| Some((one, listing.leader(&topic.name, one.0)?)))
-    else {
-        return Ok(());
-    };
-    let mut cursor = Cursor::new(KafkaOffset(0), None);
-    cursor.skip_to(KafkaOffset(start));
-    let wanted = Wanted { topic: &topic.name, topic_id: topic.id.0, partition, cursor: &cursor };
-    match client.fetch(leader, &[wanted], 1, 0)?.get(&0) {
-        Some(row) if row.error == ErrorCode::TopicAuthorizationFailed => {
-            Err("the source's ACLs do not allow READ".to_owned())
+    for (number, &(partition, start, end)) in ranges.iter().enumerate() {
+        let leader = listing.leader(&topic.name, partition).filter(|_| number == 0 || start < end);
+        let Some(leader) = leader else { continue };
+        let (mut cursor, begun) = (Cursor::new(KafkaOffset(0), None), Instant::now());
+        cursor.skip_to(KafkaOffset(start));
+        let row = loop {
+            let wanted = Wanted { topic: &topic.name, topic_id: topic.id.0, partition, cursor: &cursor };
+            match client.fetch(leader, &[wanted], 1, 0)?.remove(&0) {
+                Some(row) => break row,
+                None if begun.elapsed() > PROBE_TIME => {
+                    return Err("the source sends nothing for it".to_owned());
+                }
+                None => std::thread::sleep(super::TICK),
+            }
+        };
+        match row.error {
+            ErrorCode::TopicAuthorizationFailed => {
+                return Err("the source's ACLs do not allow READ".to_owned());
+            }
+            ErrorCode::None => {
+                cursor
+                    .convert(fetched(&row), &mut Vec::new())
+                    .map_err(|why| format!("partition {partition}: {why}"))?;
+            }
+            _ => {}
         }
-        Some(row) if row.error == ErrorCode::None => {
-            cursor.convert(fetched(row), &mut Vec::new()).map_err(|error| error.to_string())
-        }
-        _ => Ok(()),
     }
+    Ok(())
 }
 
-fn add_groups(
+/// Reports the matching topics that a search passes over.
+fn add_hidden_topics(
     client: &mut SourceClient,
     listing: &Listing,
-    patterns: &BTreeSet<String>,
+    link: &Link,
     report: &mut CheckReport,
-) {
-    match offsets::list_groups(client, listing, patterns) {
-        Ok(groups) => {
-            report.groups = groups
-                .into_iter()
-                .filter(|group| group.has_offsets || group.is_share_group)
-                .map(|group| group.id)
-                .collect();
-            report.groups.sort();
-        }
-        Err(why) => report.problems.extend((!patterns.is_empty()).then(|| format!("groups: {why}"))),
+) -> Result<(), String> {
+    let patterns = compile(&link.topics)?;
+    let is_foreign = |name: &&String| is_reserved(name) && !is_internal(name) && *name != CLUSTER_METADATA;
+    let foreign = listing.topics.keys().filter(is_foreign).filter(|name| patterns.is_match(name));
+    report
+        .left_out
+        .extend(foreign.map(|name| format!("topic {name} (it holds the state of the source's brokers)")));
+    let probed = client.list(Some(&BTreeSet::from([ABSENT_TOPIC, CONSUMER_OFFSETS])))?;
+    let is_hidden = |name| matches!(probed.topics.get(name), Some(Err(ErrorCode::TopicAuthorizationFailed)));
+    if is_hidden(ABSENT_TOPIC) && !link.topics.is_empty() {
+        report.left_out.push("any topic on which the source's ACLs do not allow DESCRIBE".to_owned());
     }
+    if is_hidden(CONSUMER_OFFSETS) && !link.groups.is_empty() {
+        let why = format!("to notice that, the mirror needs DESCRIBE on {CONSUMER_OFFSETS}");
+        report.left_out.push(format!("any group whose coordinator is offline during the promotion ({why})"));
+    }
+    Ok(())
 }
 
-fn add_security(client: &mut SourceClient, link: &Link, report: &mut CheckReport) {
-    match topics::read_acls(client) {
+fn add_groups(client: &mut SourceClient, link: &Link, report: &mut CheckReport) -> Result<(), String> {
+    if link.groups.is_empty() {
+        return Ok(());
+    }
+    let patterns = compile(&link.groups)?;
+    match groups::list(client) {
+        Ok(list) => {
+            report.left_out.extend(list.gap.map(|why| format!("some groups for now, because {why}")));
+            for group in list.groups.into_iter().filter(|group| patterns.is_match(&group.id)) {
+                match groups::committed(client, &group) {
+                    Ok(_) => report.groups.push(group.id),
+                    Err(why) => report.problems.push(format!("group {}: {why}", group.id)),
+                }
+            }
+            report.groups.sort();
+        }
+        Err(why) => report.problems.push(format!("groups: {why}")),
+    }
+    Ok(())
+}
+
+fn add_acls(client: &mut SourceClient, link: &Link, snapshot: &Snapshot, report: &mut CheckReport) {
+    match acls::read(client) {
         Ok(acls) => {
             report.acls = acls.bindings.len();
             report.left_out.extend(acls.left_out);
         }
-        Err(why) if link.copies_acls => report.problems.push(format!("ACLs: {why}")),
-        Err(why) => report.left_out.push(format!("ACLs ({why})")),
+        Err(why) => {
+            if why == acls::MAY_NOT_DESCRIBE && !link.groups.is_empty() {
+                report.left_out.push(format!("any group that the source hides, because {why}"));
+            }
+            match link.copies_acls {
+                true => report.problems.push(format!("ACLs: {why}")),
+                false => report.left_out.push(format!("ACLs ({why})")),
+            }
+        }
     }
+    let authorizes =
+        snapshot.layers.fixed.get("authorizer.class.name").is_some_and(|class| !class.is_empty());
+    if link.copies_acls && report.acls > 0 && !authorizes {
+        let why = "ACLs: this cluster would not enforce them; add [authorization] to the node files, or omit --acls";
+        report.problems.push(why.to_owned());
+    }
+}
+
+fn add_users_and_quotas(client: &mut SourceClient, report: &mut CheckReport) {
     let request = DescribeUserScramCredentialsRequest::default().with_users(None);
     match client
         .ask_any::<_, DescribeUserScramCredentialsResponse>(ApiKey::DescribeUserScramCredentials, &request)
@@ -158,6 +258,9 @@ fn add_security(client: &mut SourceClient, link: &Link, report: &mut CheckReport
     }
     let request = DescribeClientQuotasRequest::default();
     match client.ask_any::<_, DescribeClientQuotasResponse>(ApiKey::DescribeClientQuotas, &request) {
+        Ok(quotas) if quotas.error_code == ErrorCode::ClusterAuthorizationFailed.code() => report
+            .left_out
+            .push("quotas (to list them, the mirror needs DESCRIBE_CONFIGS on the cluster)".to_owned()),
         Ok(quotas) if quotas.error_code != 0 => {
             report.left_out.push(format!("quotas ({})", said(quotas.error_code, None)))
         }

@@ -18,18 +18,16 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use chronik_net::codec::{ErrorCode, FetchPartitionResponse};
 use chronik_net_client::error::said;
-use chronik_wal::batch::batches;
-use chronik_wal::batch::mirrored::{Cursor, Fingerprint};
+use chronik_wal::batch::mirrored::Cursor;
 use chronik_wal::types::{KafkaOffset, RaftGroupId, ShardId, Term};
 
 use super::assigner::Target;
 use super::local::{Pending, TIMEOUT_MS};
+use super::resume::{LookBack, Search};
 use super::source::{Bound, SourceClient, Wanted, fetched};
 use super::status::Progress;
 use super::{Source, TICK, lock};
-use crate::shard::message::{
-    Acks, HeaderTrust, MirrorPosition, MirrorQuery, ProduceItem, ProduceSlice, Reply, Request,
-};
+use crate::shard::message::{Acks, HeaderTrust, MirrorQuery, ProduceItem, ProduceSlice, Reply, Request};
 
 /// Time for which the source may hold a fetch that finds no records.
 const MAX_WAIT_MS: i32 = 400;
@@ -43,8 +41,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval at which the log starts follow those of the source.
 const TRIM_EVERY: Duration = Duration::from_secs(1);
 
-/// The last batch with records is searched for within 2 to this power offsets before the end.
-const LOOK_BACK_STEPS: u32 = 10;
+/// Maximum number of partitions whose last batch is being read.
+const LOOK_BACKS_MAX: usize = 32;
+
+/// Time that a step spends on those reads at most, and without a result.
+const LOOK_BACK_TIME: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(20));
 
 struct Partition {
     target: Target,
@@ -67,14 +68,23 @@ struct Fetcher<'a> {
     address: &'a str,
     client: SourceClient,
     partitions: BTreeMap<RaftGroupId, Partition>,
+    /// The partitions that are being opened.
+    look_backs: BTreeMap<RaftGroupId, LookBack>,
     appends: Vec<Append>,
     fetch_count: u64,
 }
 
 pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Target>>) {
     let client = SourceClient::new(&source.access);
-    let mut fetcher =
-        Fetcher { source, address, client, partitions: BTreeMap::new(), appends: Vec::new(), fetch_count: 0 };
+    let mut fetcher = Fetcher {
+        source,
+        address,
+        client,
+        partitions: BTreeMap::new(),
+        look_backs: BTreeMap::new(),
+        appends: Vec::new(),
+        fetch_count: 0,
+    };
     let mut trimmed_at = Instant::now();
     source.local.budget.fetchers.fetch_add(1, Ordering::Relaxed);
     while !source.is_stopped() {
@@ -104,10 +114,12 @@ impl Fetcher<'_> {
             };
             self.partitions.insert(group, partition);
         }
+        self.look_backs.retain(|group, _| self.partitions.contains_key(group));
     }
 
     fn step(&mut self) {
         self.open();
+        self.look_back();
         let (max_bytes, pause) = self.allowance();
         let is_ready =
             |partition: &Partition| partition.open.is_some() && partition.retry_at <= Instant::now();
@@ -168,11 +180,12 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Opens the partitions that are closed and whose appends have all been committed.
+    /// Begins to open the partitions that are closed and whose appends have all been committed.
     fn open(&mut self) {
         let now = Instant::now();
         let closed = self.partitions.values_mut().filter(|one| one.open.is_none() && one.retry_at <= now);
         let queries: Vec<MirrorQuery> = closed
+            .filter(|one| !self.look_backs.contains_key(&one.target.group))
             .map(|partition| {
                 partition.retry_at = now + TICK;
                 MirrorQuery { group: partition.target.group, source_start: None }
@@ -186,42 +199,48 @@ impl Fetcher<'_> {
         let snapshot = self.source.local.current_snapshot();
         for (group, position) in positions {
             let target = &self.partitions[&group].target;
-            let cursor = match &snapshot {
+            match &snapshot {
                 Some(snapshot) if !snapshot.mirrors.is_copying(&target.topic_id.0) => continue,
-                Some(_) => self.resume(target, position),
-                None => Err("the active controller of this cluster does not respond".to_owned()),
-            };
-            match (cursor, self.partitions.get_mut(&group)) {
-                (Ok(cursor), Some(partition)) => {
-                    (partition.open, partition.retry_at) = (Some((position.term, cursor)), now)
+                Some(_) => drop(self.look_backs.insert(group, LookBack::new(position))),
+                None => {
+                    let why = "the active controller of this cluster does not respond";
+                    self.close(group, Some(why.to_owned()), RETRY_PAUSE);
                 }
-                (failure, _) => self.close(group, failure.err(), RETRY_PAUSE),
             }
             self.report(group, |progress| progress.reached(position.high_watermark.0));
         }
     }
 
-    /// Returns the cursor at the end of a partition's log.
-    fn resume(&self, target: &Target, position: MirrorPosition) -> Result<Cursor, String> {
-        let mut last = None;
-        // Compaction rewrites batches on both sides, so they cannot be compared.
-        let steps = if target.tombstones_kept_ms.is_some() { 0 } else { LOOK_BACK_STEPS };
-        let offsets = (0..steps).map(|step| position.log_end.plus(-(1 << step)));
-        for offset in offsets.take_while(|offset| *offset >= position.log_start) {
-            let read = self.source.local.read(target.group, offset, 1);
-            let read =
-                read.map_err(|error| format!("the mirror's last batch cannot be read: {}", error.name()))?;
-            let mut found = read.iter().flat_map(|data| batches(data).flatten());
-            last = found
-                .find(|(info, _)| !info.is_without_records())
-                .map(|(info, batch)| Fingerprint::of(&info, batch));
-            if last.is_some() {
-                break;
+    /// Opens the partitions whose last batch can be read without much delay.
+    fn look_back(&mut self) {
+        let (begun, mut advanced_at) = (Instant::now(), Instant::now());
+        while !self.look_backs.is_empty()
+            && begun.elapsed() < LOOK_BACK_TIME.0
+            && advanced_at.elapsed() < LOOK_BACK_TIME.1
+        {
+            let (mut done, mut has_advanced) = (Vec::new(), false);
+            for (group, search) in self.look_backs.iter_mut().take(LOOK_BACKS_MAX) {
+                match search.poll(&self.source.local, &self.partitions[group].target) {
+                    Search::Waiting => continue,
+                    Search::Advanced => {}
+                    Search::Done(cursor) => done.push((*group, search.position.term, cursor)),
+                }
+                has_advanced = true;
+            }
+            for (group, term, cursor) in done {
+                self.look_backs.remove(&group);
+                match (cursor, self.partitions.get_mut(&group)) {
+                    (Ok(cursor), Some(partition)) => {
+                        (partition.open, partition.retry_at) = (Some((term, cursor)), begun)
+                    }
+                    (failure, _) => self.close(group, failure.err(), RETRY_PAUSE),
+                }
+            }
+            match has_advanced {
+                true => advanced_at = Instant::now(),
+                false => std::thread::sleep(Duration::from_micros(200)),
             }
         }
-        let mut cursor = Cursor::new(position.log_end, last);
-        cursor.skip_to(KafkaOffset(target.start()));
-        Ok(cursor)
     }
 
     fn fetch(
@@ -248,7 +267,8 @@ impl Fetcher<'_> {
             }
         });
         self.fetch_count += 1;
-        self.client.fetch(self.address, &wanted.collect::<Vec<_>>(), max_bytes, MAX_WAIT_MS)
+        let wait_ms = if self.look_backs.is_empty() { MAX_WAIT_MS } else { 0 };
+        self.client.fetch(self.address, &wanted.collect::<Vec<_>>(), max_bytes, wait_ms)
     }
 
     /// Handles one partition of a response that was requested at `at`. Returns the batches to append.
@@ -261,6 +281,10 @@ impl Fetcher<'_> {
                 self.source.wants_metadata.fetch_or(error.retriable(), Ordering::Relaxed);
                 let pause = if error == ErrorCode::NotLeaderOrFollower { TICK } else { RETRY_PAUSE };
                 self.postpone(group, format!("the source responds with {}", said(error.code(), None)), pause);
+                if error == ErrorCode::UnknownTopicOrPartition {
+                    // Another topic may take its name, so the last batch is compared again.
+                    self.close(group, None, pause);
+                }
                 Ok(())
             }
         };

@@ -1,4 +1,4 @@
-//! Runs the work of `mirror check` and `mirror verify` on a node, because only nodes have a source's
+//! Runs the work of `mirror check`, `promote` and `verify` on a node, because only nodes have a source's
 //! credentials. Each job has a thread. The command polls its job by repeating the request.
 //!
 //! Invariant: a job ends soon after its command has stopped polling.
@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use super::check::{CheckReport, CheckedTopic};
-pub(crate) use super::verify::Comparison;
-use super::{Mirrors, check, lock, spawn, verify};
+pub(crate) use super::compare::Comparison;
+pub(crate) use super::consumers::Consumers;
+use super::{Mirrors, check, consumers, lock, spawn, verify};
 use crate::metadata::mirror::Link;
 
 /// Maximum number of running jobs on a node.
@@ -28,6 +29,8 @@ pub(crate) enum Work {
     Check(Link),
     /// Compare the partitions of these topics that the node leads.
     Verify(BTreeSet<String>),
+    /// Find the groups that use these topics at the source.
+    Consumers { topics: BTreeSet<String>, lists_unselected: bool },
 }
 
 /// Starts a job, or polls the job with this id.
@@ -49,6 +52,7 @@ pub(crate) enum JobState {
     },
     Checked(Box<CheckReport>),
     Verified(Vec<Comparison>),
+    Consumers(Consumers),
     Failed(String),
 }
 
@@ -103,6 +107,9 @@ impl Mirrors {
                     check::run(&source, &link).map(|report| JobState::Checked(Box::new(report)))
                 }
                 Work::Verify(topics) => verify::run(&source, &topics, &job).map(JobState::Verified),
+                Work::Consumers { topics, lists_unselected } => {
+                    consumers::run(&source, &topics, lists_unselected).map(JobState::Consumers)
+                }
             };
             lock(&job.0).0 = result.unwrap_or_else(JobState::Failed);
         };

@@ -43,6 +43,14 @@ impl Pending {
     pub(super) fn wait(self) -> Reply {
         self.0.recv_timeout(REPLY_TIMEOUT).unwrap_or(Reply::Unavailable)
     }
+
+    /// Returns the reply if it has arrived.
+    pub(super) fn poll(&self) -> Option<Reply> {
+        match self.0.try_recv() {
+            Err(mpsc::TryRecvError::Empty) => None,
+            reply => Some(reply.unwrap_or(Reply::Unavailable)),
+        }
+    }
 }
 
 impl Local {
@@ -88,13 +96,9 @@ impl Local {
         found
     }
 
-    /// Reads whole batches from `offset` on: at least one if there is any, and otherwise up to `max_bytes`.
-    pub(super) fn read(
-        &self,
-        group: RaftGroupId,
-        offset: KafkaOffset,
-        max_bytes: u32,
-    ) -> Result<Vec<Bytes>, ErrorCode> {
+    /// Starts to read whole batches from `offset` on: at least one if there is any, and otherwise up to `max_bytes`.
+    /// Pass the reply to [`records_in`].
+    pub(super) fn read(&self, group: RaftGroupId, offset: KafkaOffset, max_bytes: u32) -> Pending {
         let unknown = LeaderEpoch::UNKNOWN;
         let slice = FetchSlice {
             min_bytes: 1,
@@ -110,13 +114,8 @@ impl Local {
             }],
             elsewhere: None,
         };
-        let Reply::Fetch(mut outcomes) = self.send(self.owner(group), Request::Fetch(slice)).wait() else {
-            return Err(ErrorCode::NotLeaderOrFollower);
-        };
-        match outcomes.pop().ok_or(ErrorCode::UnknownServerError)? {
-            outcome if outcome.error == ErrorCode::None => Ok(outcome.records),
-            outcome => Err(outcome.error),
-        }
+        // This form of the request never waits at a gap at the end of the log.
+        self.send(self.owner(group), Request::FetchFrom { slice, rack: "".into() })
     }
 
     pub(super) fn ask_controller(&self, request: ControllerRequest) -> Option<ControllerReply> {
@@ -146,6 +145,15 @@ impl Local {
             }
             _ => Err("the active controller does not respond".to_owned()),
         }
+    }
+}
+
+/// Returns the batches in the reply to [`Local::read`].
+pub(super) fn records_in(reply: Reply) -> Result<Vec<Bytes>, ErrorCode> {
+    let Reply::Fetch(mut outcomes) = reply else { return Err(ErrorCode::NotLeaderOrFollower) };
+    match outcomes.pop().ok_or(ErrorCode::UnknownServerError)? {
+        outcome if outcome.error == ErrorCode::None => Ok(outcome.records),
+        outcome => Err(outcome.error),
     }
 }
 

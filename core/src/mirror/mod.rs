@@ -4,8 +4,10 @@
 //! ```text
 //! assigner.rs   one thread per source: gives the partitions that this node leads to the fetchers
 //! fetcher.rs    one thread per source broker: fetches, converts and appends batches
-//! sync.rs       one thread per source: runs topics.rs on the active controller's node, and offsets.rs
-//! jobs.rs       one thread per command: check.rs, verify.rs
+//! resume.rs     finds a partition's last batch, to compare it with the source
+//! sync.rs       one thread per source: runs topics.rs and acls.rs on the active controller's node, and offsets.rs
+//! jobs.rs       one thread per command: check.rs, consumers.rs, verify.rs with compare.rs
+//! groups.rs     lists the source's groups
 //! source.rs     requests to the source; all of them only read
 //! local.rs      requests to this node's shards
 //! status.rs     what the threads report, for `mirror status` and the metrics
@@ -13,12 +15,17 @@
 //! Invariants: only the addresses in the node file, and the brokers that these advertise, are contacted. A
 //! thread may block on its source, so shutdown never waits for one.
 
+mod acls;
 mod assigner;
 mod check;
+mod compare;
+mod consumers;
 mod fetcher;
+mod groups;
 pub(crate) mod jobs;
 pub(crate) mod local;
 mod offsets;
+mod resume;
 mod shares;
 mod source;
 pub(crate) mod status;
@@ -54,6 +61,8 @@ const FETCHES_HELD: usize = 3;
 pub struct Mirrors {
     sources: Mutex<BTreeMap<String, Arc<Source>>>,
     jobs: Jobs,
+    /// Why the last reload of the node file has failed.
+    reload_error: Mutex<Option<String>>,
 }
 
 impl std::fmt::Debug for Mirrors {
@@ -84,6 +93,7 @@ impl Sources {
 impl Mirrors {
     /// Replaces the running threads with threads for these sources.
     pub(crate) fn configure(&self, sources: Sources, local: &Arc<Local>) {
+        *lock(&self.reload_error) = None;
         let mut running = lock(&self.sources);
         let before = std::mem::take(&mut *running);
         before.values().for_each(|source| source.is_stopped.store(true, Ordering::Relaxed));
@@ -103,6 +113,12 @@ impl Mirrors {
             }
             running.insert(name, source);
         }
+    }
+
+    /// Records that the node file could not be reloaded, so that the `mirror` commands say so.
+    pub(crate) fn reload_failed(&self, error: String) {
+        tracing::warn!(error, "cannot reload [mirrors] from the node file");
+        *lock(&self.reload_error) = Some(error);
     }
 
     /// Makes all threads end. Does not wait for them.

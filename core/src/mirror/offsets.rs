@@ -10,19 +10,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use chronik_net::codec::ErrorCode;
+use chronik_net::codec::messages::OffsetCommitRequest;
 use chronik_net::codec::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use chronik_net::codec::messages::{
-    ListGroupsRequest, ListGroupsResponse, OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
-};
-use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_net_client::coordinator::group_id;
-use chronik_net_client::error::said;
 use chronik_net_client::requests::topic_name;
 use chronik_wal::types::{LeaderEpoch, RaftGroupId, ShardId};
 
-use super::source::{Listing, PartitionName, SourceClient};
+use super::groups::{self, GroupList, SourceGroup};
+use super::source::{PartitionName, SourceClient};
 use super::status::OffsetsRound;
 use super::{Source, shares, topics};
 use crate::coordinator::{GroupRequest, GroupResponse, RequestKind};
@@ -31,9 +29,6 @@ use crate::metadata::names::CONSUMER_OFFSETS;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::controller::ControllerRequest;
 use crate::shard::message::{MirrorQuery, Reply, Request};
-
-/// The last OffsetFetch version for a single group, and the first with `require_stable`.
-const FETCH_VERSION: i16 = 7;
 
 /// The version of the commits.
 const COMMIT_VERSION: i16 = 8;
@@ -49,40 +44,6 @@ const RENEW_EVERY: Duration = Duration::from_secs(60);
 
 /// A group's offsets with their metadata.
 pub(super) type Offsets = BTreeMap<PartitionName, (i64, String)>;
-
-/// A group of the source.
-pub(super) struct SourceGroup {
-    pub(super) id: String,
-    /// Whether the group commits offsets. Share groups and Connect's groups do not.
-    pub(super) has_offsets: bool,
-    pub(super) is_share_group: bool,
-    pub(super) coordinator: String,
-}
-
-/// Returns the source's groups that match a pattern.
-pub(super) fn list_groups(
-    client: &mut SourceClient,
-    listing: &Listing,
-    patterns: &BTreeSet<String>,
-) -> Result<Vec<SourceGroup>, String> {
-    let (patterns, mut groups) = (compile(patterns)?, Vec::new());
-    for address in listing.brokers.values() {
-        let response: ListGroupsResponse =
-            client.ask(address, ApiKey::ListGroups, &ListGroupsRequest::default())?;
-        if response.error_code != 0 {
-            return Err(format!("{address}: ListGroups fails with {}", said(response.error_code, None)));
-        }
-        groups.extend(response.groups.iter().filter(|group| patterns.is_match(&group.group_id)).map(
-            |group| SourceGroup {
-                id: group.group_id.to_string(),
-                has_offsets: !matches!(&*group.protocol_type, "share" | "connect" | "sr"),
-                is_share_group: &*group.protocol_type == "share",
-                coordinator: address.clone(),
-            },
-        ));
-    }
-    Ok(groups)
-}
 
 /// The offsets that this node has committed, so that an idle group costs no writes.
 #[derive(Default)]
@@ -101,15 +62,16 @@ impl OffsetCopier {
         link: &Link,
     ) -> Result<(), String> {
         let begun = Instant::now();
-        let listing = topics::list(client, link, Some(&BTreeSet::new()))?;
-        let mut groups = list_groups(client, &listing, &link.groups)?;
+        let (GroupList { cluster_id, mut groups, gap }, patterns) =
+            (groups::list(client)?, compile(&link.groups)?);
+        topics::check_cluster(link, &cluster_id)?;
         let is_promoting = round_of(&source.local.snapshot(), &source.name).draining > 0;
-        groups.retain(|group| group.has_offsets || (group.is_share_group && is_promoting));
+        groups.retain(|group| patterns.is_match(&group.id) && (!group.is_share_group || is_promoting));
         if !groups.is_empty() && source.local.snapshot().topic(CONSUMER_OFFSETS).is_none() {
             source.local.ask_controller(ControllerRequest::AutoCreate(vec![CONSUMER_OFFSETS.to_owned()]));
             source.local.snapshot().topic(CONSUMER_OFFSETS).ok_or("__consumer_offsets cannot be created")?;
         }
-        let (snapshot, mut failure, mut fetched) = (source.local.snapshot(), None, Vec::new());
+        let (snapshot, mut failure, mut fetched) = (source.local.snapshot(), gap, Vec::new());
         for group in &groups {
             let Some(coordinator) = coordinator_here(&snapshot, &group.id) else { continue };
             let fetch = if group.is_share_group { shares::fetch } else { fetch };
@@ -191,18 +153,7 @@ fn fetch(
     snapshot: &Snapshot,
     source: &str,
 ) -> Result<Offsets, String> {
-    let response: OffsetFetchResponse = client.with(&group.coordinator, |connection| {
-        let version = connection.version(ApiKey::OffsetFetch, FETCH_VERSION).unwrap_or(FETCH_VERSION);
-        let request = OffsetFetchRequest::default()
-            .with_group_id(group_id(&group.id))
-            .with_topics(None)
-            .with_require_stable(version == FETCH_VERSION);
-        connection.renew_session()?;
-        connection.call(ApiKey::OffsetFetch, version, &request)
-    })?;
-    if !matches!(ErrorCode::from_wire(response.error_code), ErrorCode::None | ErrorCode::GroupIdNotFound) {
-        return Err(format!("OffsetFetch fails with {}", said(response.error_code, None)));
-    }
+    let response = groups::committed(client, group)?;
     let mut offsets = Offsets::new();
     for topic in &response.topics {
         let Some(view) = snapshot.topic(&topic.name) else { continue };

@@ -19,7 +19,8 @@ use chronik_net_client::modern_group::Versioned;
 use chronik_wal::types::RaftGroupId;
 
 use super::Source;
-use super::offsets::{Offsets, SourceGroup};
+use super::groups::SourceGroup;
+use super::offsets::Offsets;
 use super::source::{PartitionName, SourceClient};
 use crate::coordinator::{GroupRequest, GroupResponse, RequestKind};
 use crate::metadata::mirror::Phase;

@@ -67,6 +67,11 @@ impl Listing {
         self.topics.get(name)?.as_ref().ok()
     }
 
+    /// Returns whether a topic that was asked for does not exist.
+    pub(super) fn lacks(&self, name: &str) -> bool {
+        matches!(self.topics.get(name), None | Some(Err(ErrorCode::UnknownTopicOrPartition)))
+    }
+
     /// Returns the address of a partition's leader.
     pub(super) fn leader(&self, topic: &str, partition: i32) -> Option<&String> {
         self.brokers.get(self.topic(topic)?.leaders.get(&partition)?)

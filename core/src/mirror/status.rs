@@ -32,6 +32,10 @@ pub(super) struct Progress {
     pub(super) error: Option<String>,
     pub(super) source_partitions: usize,
     pub(super) source_start: i64,
+    /// Since when the topic does not exist at the source.
+    pub(super) absent_since: Option<Instant>,
+    /// Whether the topic has been absent at the source since the mirror last failed.
+    pub(super) was_absent: bool,
     /// The source's last stable offset and high watermark, and the time at which they were requested.
     source: Option<(i64, i64, Instant)>,
     grown_at: Instant,
@@ -50,6 +54,8 @@ impl Progress {
             error: None,
             source_partitions: 0,
             source_start: 0,
+            absent_since: None,
+            was_absent: false,
             source: None,
             grown_at: now,
             goal: None,
@@ -105,6 +111,7 @@ impl Progress {
             lag_ms: self.lag_ms(),
             has_been_level: self.has_been_level,
             error: self.error.clone(),
+            absent_ms: self.absent_since.map(age_ms),
         }
     }
 }
@@ -138,6 +145,8 @@ pub(crate) struct PartitionStatus {
     /// `lag_ms` counts only from then.
     pub(crate) has_been_level: bool,
     pub(crate) error: Option<String>,
+    /// Time for which the topic has not existed at the source.
+    pub(crate) absent_ms: Option<u64>,
 }
 
 impl PartitionStatus {
@@ -190,6 +199,9 @@ pub(crate) struct SourceStatus {
     pub(crate) fetched_bytes: u64,
     /// Number of offsets that the source deleted before they were copied.
     pub(crate) lost_offsets: u64,
+    /// Number of changes to the source's ACLs that are not copied, because they concern promoted topics.
+    #[serde(default)]
+    pub(crate) acl_changes_ignored: usize,
 }
 
 /// The mirrors as one node sees them.
@@ -200,7 +212,11 @@ pub(crate) struct NodeStatus {
     pub(crate) links: BTreeMap<String, Link>,
     pub(crate) sources: BTreeMap<String, SourceStatus>,
     pub(crate) topics: BTreeMap<String, TopicStatus>,
+    pub(crate) reload_error: Option<String>,
 }
+
+/// The activity under which a failure to copy the ACLs is reported.
+pub(crate) const COPY_ACLS: &str = "copy ACLs";
 
 impl Board {
     /// Records the result of an activity, and logs an error that is new.
@@ -217,7 +233,8 @@ impl Mirrors {
     pub(crate) fn status(&self, snapshot: &Snapshot) -> NodeStatus {
         let sources = lock(&self.sources).clone();
         let links = (*snapshot.mirrors.links).clone();
-        let mut status = NodeStatus { index: snapshot.index.0, links, ..NodeStatus::default() };
+        let reload_error = lock(&self.reload_error).clone();
+        let mut status = NodeStatus { index: snapshot.index.0, links, reload_error, ..NodeStatus::default() };
         for (name, source) in &sources {
             let board = source.board();
             let mut report = board.report.clone();

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::offsets::OffsetCopier;
 use super::source::SourceClient;
-use super::{Source, topics};
+use super::status::COPY_ACLS;
+use super::{Source, acls, topics};
 use crate::metadata::mirror::Phase;
 
 /// Intervals between two searches for topics, and between two rounds of offsets.
@@ -40,20 +41,16 @@ pub(super) fn run(source: &Arc<Source>) {
                     source.board().searched_at = error.is_none().then_some(begun);
                     searched = Some((Instant::now(), link.revision, error.is_none()));
                     source.board().note(&source.name, "search for topics", error);
-                    let error = link
-                        .copies_acls
-                        .then(|| topics::copy_acls(source, &mut client, link).err())
-                        .flatten();
-                    source.board().note(&source.name, "copy ACLs", error);
+                    let error =
+                        link.copies_acls.then(|| acls::copy(source, &mut client, link).err()).flatten();
+                    source.board().note(&source.name, COPY_ACLS, error);
                 }
             }
             None if searched.take().is_some() => {
                 let mut board = source.board();
                 board.report.skipped.clear();
                 board.searched_at = None;
-                ["search for topics", "copy ACLs"]
-                    .iter()
-                    .for_each(|what| board.note(&source.name, what, None));
+                ["search for topics", COPY_ACLS].iter().for_each(|what| board.note(&source.name, what, None));
             }
             None => {}
         }

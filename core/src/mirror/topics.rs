@@ -1,36 +1,21 @@
-//! Finds the source's topics that match the patterns, and creates or updates their mirrors. Also copies the
-//! ACLs. Runs on the sync thread of the active controller's node.
+//! Finds the source's topics that match the patterns, and creates or updates their mirrors. Runs on the sync thread
+//! of the active controller's node.
 //!
-//! Invariant: nothing is deleted here because the source has deleted it, except ACLs that this code created.
+//! Invariant: nothing is deleted here because the source has deleted it.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use chronik_net::codec::messages::DescribeAclsResponse;
-use chronik_net::codec::messages::create_acls_request::AclCreation;
-use chronik_net::codec::{ApiKey, ErrorCode};
-use chronik_net_client::error::said;
-use chronik_net_client::requests::all_acls;
-use chronik_security::acl::{Binding, Permission};
 
 use super::Source;
 use super::source::{Bound, Configs, Listing, SourceClient};
 use crate::config::topic::{MESSAGE_BYTES_MAX, check_topic_config};
+use crate::metadata::controller::REQUEST_PARTITIONS_MAX;
 use crate::metadata::controller::mirrors::{MirrorRequest, SourceTopic};
-use crate::metadata::controller::{REQUEST_PARTITIONS_MAX, acls};
-use crate::metadata::mirror::{Link, TopicId, compile, is_reserved};
+use crate::metadata::mirror::{FOLLOWED_CONFIGS, Link, TopicId, compile, is_reserved};
 use crate::metadata::snapshot::Snapshot;
 
-/// The configs whose values in effect are copied. They decide which records exist, and which are accepted.
-pub(super) const COPIED_CONFIGS: [&str; 8] = [
-    "cleanup.policy",
-    "delete.retention.ms",
-    "max.compaction.lag.ms",
-    "max.message.bytes",
-    "message.timestamp.type",
-    "min.compaction.lag.ms",
-    "retention.bytes",
-    "retention.ms",
-];
+/// The configs that a new mirror gets if its source topic sets them. They decide when records expire after the
+/// promotion.
+const INITIAL_CONFIGS: [&str; 2] = ["segment.bytes", "segment.ms"];
 
 /// Maximum number of topics in one change.
 const TOPICS_PER_CHANGE: usize = 100;
@@ -51,11 +36,13 @@ pub(super) fn list(
     topics: Option<&BTreeSet<&str>>,
 ) -> Result<Listing, String> {
     let listing = client.list(topics)?;
-    match listing.cluster_id == link.cluster_id {
-        true => Ok(listing),
-        false => {
-            Err(format!("the source was the cluster {}, but is now {}", link.cluster_id, listing.cluster_id))
-        }
+    check_cluster(link, &listing.cluster_id).map(|()| listing)
+}
+
+pub(super) fn check_cluster(link: &Link, cluster_id: &str) -> Result<(), String> {
+    match cluster_id == link.cluster_id {
+        true => Ok(()),
+        false => Err(format!("the source was the cluster {}, but is now {cluster_id}", link.cluster_id)),
     }
 }
 
@@ -90,7 +77,12 @@ pub(super) fn search(
         let configs =
             all_configs.remove(name).unwrap_or_else(|| Err("the source sends no configs".to_owned()));
         match configs.and_then(|configs| Ok((copied(&configs)?, configs))) {
-            Ok((copied, configs)) => {
+            Ok((mut copied, configs)) => {
+                let initial = INITIAL_CONFIGS.into_iter().filter_map(|config| {
+                    let (value, _) = configs.get(config).filter(|(_, is_own)| *is_own)?;
+                    Some((config.to_owned(), check_topic_config(config, value).ok()?))
+                });
+                copied.extend(initial.filter(|_| snapshot.topic(name).is_none()));
                 let (name, id, partitions) = (name.to_owned(), TopicId(listed.id), listed.leaders.len());
                 found.topics.push((
                     SourceTopic { name, id, partitions, configs: copied, starts: Vec::new() },
@@ -106,7 +98,7 @@ pub(super) fn search(
 /// Returns the configs that the mirror gets, in this cluster's spelling.
 fn copied(configs: &Configs) -> Result<BTreeMap<String, String>, String> {
     let mut copied = BTreeMap::new();
-    for (name, (value, _)) in configs.iter().filter(|(name, _)| COPIED_CONFIGS.contains(&name.as_str())) {
+    for (name, (value, _)) in configs.iter().filter(|(name, _)| FOLLOWED_CONFIGS.contains(&name.as_str())) {
         let value = match (name.as_str(), value.parse::<i64>()) {
             ("max.message.bytes", Ok(bytes)) => bytes.min(MESSAGE_BYTES_MAX.into()).to_string(),
             _ => value.clone(),
@@ -161,60 +153,4 @@ pub(super) fn follow(
     }
     (report.searched, report.skipped) = (link.revision, skipped);
     Ok(())
-}
-
-/// The ACLs of a source.
-#[derive(Default)]
-pub(super) struct SourceAcls {
-    pub(super) bindings: BTreeSet<Binding>,
-    /// The ALLOW rules that this cluster cannot store.
-    pub(super) left_out: Vec<String>,
-}
-
-/// Reads the source's ACLs. Fails if a DENY rule cannot be stored here, because the other rules alone would
-/// allow too much.
-pub(super) fn read_acls(client: &mut SourceClient) -> Result<SourceAcls, String> {
-    let response: DescribeAclsResponse = client.ask_any(ApiKey::DescribeAcls, &all_acls())?;
-    if !matches!(ErrorCode::from_wire(response.error_code), ErrorCode::None | ErrorCode::SecurityDisabled) {
-        return Err(format!("DescribeAcls fails with {}", said(response.error_code, None)));
-    }
-    let mut found = SourceAcls::default();
-    for (resource, acl) in
-        response.resources.iter().flat_map(|one| one.acls.iter().map(move |acl| (one, acl)))
-    {
-        let creation = AclCreation::default()
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name.clone())
-            .with_resource_pattern_type(resource.pattern_type)
-            .with_principal(acl.principal.clone())
-            .with_host(acl.host.clone())
-            .with_operation(acl.operation)
-            .with_permission_type(acl.permission_type);
-        let binding = match acl.principal.starts_with("RedpandaRole:") {
-            true => Err("roles do not exist here".to_owned()),
-            false => acls::binding(&creation),
-        };
-        let rule = format!("rule for {} on {}", acl.principal.as_str(), resource.resource_name.as_str());
-        match binding {
-            Ok(binding) => drop(found.bindings.insert(binding)),
-            Err(why) if acl.permission_type == Permission::Allow.code() => {
-                found.left_out.push(format!("ALLOW {rule}: {why}"))
-            }
-            Err(why) => return Err(format!("no ACL is copied, because the DENY {rule} cannot be: {why}")),
-        }
-    }
-    Ok(found)
-}
-
-/// Makes the ACLs that were copied from a source equal to those that it has now.
-pub(super) fn copy_acls(source: &Source, client: &mut SourceClient, link: &Link) -> Result<(), String> {
-    list(client, link, Some(&BTreeSet::new()))?;
-    let (SourceAcls { bindings, .. }, snapshot) = (read_acls(client)?, source.local.snapshot());
-    let is_current = bindings.iter().all(|binding| snapshot.security.acls.contains(binding))
-        && snapshot.mirrors.acls.get(&source.name).is_none_or(|own| own.is_subset(&bindings));
-    if is_current {
-        Ok(())
-    } else {
-        source.local.change(&MirrorRequest::Acls { source: source.name.clone(), bindings })
-    }
 }

@@ -10,6 +10,8 @@ use crate::metadata::mirror::{Link, Phase};
 pub(crate) struct View {
     /// The sources in the node file of each node that has responded.
     pub(crate) nodes: BTreeMap<i32, BTreeMap<String, SourceStatus>>,
+    /// The nodes that could not reload their node file, each with the reason.
+    pub(crate) reload_errors: BTreeMap<i32, String>,
     /// The states in which the nodes see the topics. They differ briefly after a change.
     pub(crate) phases: BTreeSet<(String, Phase)>,
     pub(crate) links: BTreeMap<String, Link>,
@@ -24,6 +26,7 @@ impl View {
         view.topics.values_mut().for_each(|topic| topic.partitions.clear());
         for (node, status) in statuses {
             view.nodes.insert(node, status.sources);
+            view.reload_errors.extend(status.reload_error.map(|error| (node, error)));
             for (name, reported) in status.topics {
                 if let Some(topic) = view.topics.get_mut(&name).filter(|topic| topic.id == reported.id) {
                     topic.partitions.extend(reported.partitions);

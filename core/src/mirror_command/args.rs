@@ -28,18 +28,21 @@ pub enum MirrorCommand {
     /// Mirror the matching topics of a source, including those that are created later. Running it again adds
     /// to the earlier selection.
     Start(StartMirrorArgs),
+    /// Replace the patterns or options of a source. Existing mirror topics stay, even if no pattern matches them.
+    Alter(AlterMirrorArgs),
     /// Show the state and the lag of each mirror topic. Exits with 1 if a topic has failed.
     Status(StatusArgs),
     /// Stop copying records until `mirror resume`.
     Pause(Topics),
     /// Continue to copy paused, draining or failed topics.
     Resume(Topics),
-    /// Open topics for writes, once the source's producers have stopped and all records and group offsets are
-    /// here.
+    /// Open topics for writes, once their producers and consumers have stopped at the source and all records and
+    /// group offsets are here.
     Promote(Topics),
     /// Open topics for writes immediately, because the source is gone. Records not yet copied stay missing.
     Failover(Topics),
-    /// Compare every record of the topics with the source. Exits with 1 if there is a difference.
+    /// Compare every record of the topics with the source. Exits with 1 if there is a difference, or if
+    /// something could not be compared.
     Verify(Topics),
     /// Forget a source whose topics are all promoted or deleted. Topics and ACLs stay.
     Stop {
@@ -74,8 +77,33 @@ pub struct StartMirrorArgs {
     #[arg(long, value_enum, default_value_t = Begin::Earliest)]
     pub from: Begin,
     /// Maximum bytes per second that each node fetches, such as 50MiB. 0 removes the limit.
-    #[arg(long, value_name = "BYTES", value_parser = |text: &str| parse_size(text).ok_or("must be a size such as 50MiB"))]
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub rate: Option<u64>,
+}
+
+/// The flags of `mirror alter`.
+#[derive(Clone, Debug, Args)]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+#[non_exhaustive]
+pub struct AlterMirrorArgs {
+    /// The name of the source.
+    pub source: String,
+    /// Regular expression for the topics to mirror from now on. Can be repeated. '' selects no further topic.
+    #[arg(long = "topic", value_name = "PATTERN", group = "change")]
+    pub topics: Vec<String>,
+    /// Regular expression for the groups whose offsets are copied from now on. Can be repeated. '' selects none.
+    #[arg(long = "group", value_name = "PATTERN", group = "change")]
+    pub groups: Vec<String>,
+    /// Whether the source's ACLs are copied. Those that were copied stay.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", group = "change")]
+    pub acls: Option<bool>,
+    /// Maximum bytes per second that each node fetches, such as 50MiB. 0 removes the limit.
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate, group = "change")]
+    pub rate: Option<u64>,
+}
+
+fn parse_rate(text: &str) -> Result<u64, &'static str> {
+    parse_size(text).ok_or("must be a size such as 50MiB")
 }
 
 /// The position at which a mirror begins.

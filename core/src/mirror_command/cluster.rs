@@ -17,7 +17,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::args::MirrorArgs;
 use crate::metadata::controller::mirrors::MirrorRequest;
-use crate::mirror::jobs::{JobRequest, JobState};
+use crate::mirror::jobs::{JobRequest, JobState, Work};
 use crate::mirror::local::carrying;
 use crate::mirror::status::TopicStatus;
 pub(super) use crate::mirror::view::View;
@@ -41,8 +41,11 @@ impl View {
         Ok(all.filter(|(name, _)| names.is_empty() || names.iter().any(|one| one == name)).collect())
     }
 
-    /// Returns a message if the node file of a node lacks a source.
+    /// Returns a message if the node file of a node lacks a source, or could not be reloaded.
     pub(super) fn unconfigured(&self, source: &str) -> Option<String> {
+        if let Some((node, error)) = self.reload_errors.first_key_value() {
+            return Some(format!("node {node} cannot reload [mirrors] from its node file: {error}"));
+        }
         let lacking = self.nodes.iter().filter(|(_, sources)| !sources.contains_key(source));
         let nodes: Vec<String> = lacking.map(|(node, _)| format!("node {node}")).collect();
         let meant =
@@ -104,6 +107,22 @@ impl Cluster {
                     return Err(Failure::Refused(message.to_string()));
                 }
                 (_, message) => return Err(Failure::Refused(said(response.error_code, message.as_ref()))),
+            }
+        }
+    }
+
+    /// Runs a job on a node, and returns its final state.
+    pub(super) fn run_job(&mut self, node: i32, source: &str, work: Work) -> Result<JobState, Failure> {
+        let job = JobRequest { id: rand::random(), source: source.to_owned(), work };
+        loop {
+            match self.poll(node, &job)? {
+                JobState::Running { .. } if self.deadline.pause() => {}
+                JobState::Running { .. } => {
+                    return Err(Failure::NotInTime(format!(
+                        "node {node} has not finished checking source {source}"
+                    )));
+                }
+                state => return Ok(state),
             }
         }
     }

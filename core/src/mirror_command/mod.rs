@@ -4,14 +4,16 @@
 //! ```text
 //! args.rs      the flags
 //! cluster.rs   the requests: status of all nodes, changes, jobs
-//! start.rs     check, start
+//! start.rs     check, start, alter
 //! status.rs    status
 //! promote.rs   promote, failover
+//! consumers.rs what promote knows of the source's consumers
 //! verify.rs    verify
 //! ```
 
 pub mod args;
 mod cluster;
+mod consumers;
 mod promote;
 mod start;
 mod status;
@@ -33,6 +35,7 @@ pub fn run(args: &MirrorArgs) -> ExitCode {
     let outcome = Cluster::new(args).and_then(|mut cluster| match &args.command {
         MirrorCommand::Check(selection) => start::check(&mut cluster, selection),
         MirrorCommand::Start(start) => start::start(&mut cluster, start),
+        MirrorCommand::Alter(alter) => start::alter(&mut cluster, alter),
         MirrorCommand::Status(status) => status::run(&mut cluster, status),
         MirrorCommand::Pause(topics) => enter(&mut cluster, topics, Phase::Paused),
         MirrorCommand::Resume(topics) => enter(&mut cluster, topics, Phase::Following),

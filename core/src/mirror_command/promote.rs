@@ -1,7 +1,7 @@
 //! `mirror promote` and `mirror failover`.
 //!
-//! ORDER: a promotion sets the topics to draining, waits until the source has been idle for a while and all its
-//! records are here, waits for a round of group offsets that began after that, and only then opens the topics.
+//! ORDER: a promotion sets the topics to draining, waits until the source's producers and consumers have stopped and
+//! all records are here, waits for a round of group offsets that began after that, and only then opens the topics.
 //! An interrupted promotion leaves them draining, and can be run again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +13,11 @@ use serde_json::json;
 
 use super::args::Topics;
 use super::cluster::{Cluster, View, progress_bar};
+use super::consumers::ConsumerWatch;
 use super::{counted, status};
 use crate::metadata::controller::mirrors::MirrorRequest;
 use crate::metadata::mirror::Phase;
-use crate::mirror::status::{PartitionStatus, TopicStatus};
+use crate::mirror::status::{COPY_ACLS, PartitionStatus, TopicStatus};
 
 /// Time for which the source's end must have stood still.
 const IDLE_MS: u64 = 3_000;
@@ -39,7 +40,7 @@ pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome,
     let (bar, begun, mut explained_at) =
         (progress_bar("copying the last records"), Instant::now(), Instant::now());
     let (mut drained, mut level_since) = (BTreeSet::new(), None);
-    let mut was_searched = !topics.all;
+    let (mut was_searched, mut consumers) = (!topics.all, ConsumerWatch::default());
     loop {
         let (asked_at, view) = (Instant::now(), cluster.view()?);
         let selected = mirrors(&view, topics)?;
@@ -62,12 +63,14 @@ pub(super) fn promote(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome,
         // The topics that a search creates may be missing from the view that first reports the search.
         let behind = behind.or_else(|| (!was_searched).then(|| unfinished_search(&view)));
         was_searched = !topics.all || is_searched(&view, waited_ms)?;
+        let running = consumers.obstacle(cluster, &view, &selected);
+        let behind = behind.or(running).or_else(|| uncopied_acls(&view, &selected));
         level_since = level_since.or(Some(Instant::now())).filter(|_| behind.is_none());
         let Some(why) = behind
             .or_else(|| uncopied_offsets(&view, &selected, asked_at.saturating_duration_since(level_since?)))
         else {
             bar.finish_and_clear();
-            return open(cluster, &view, &selected, topics.all, false);
+            return open(cluster, &view, &selected, topics.all, Some(&consumers));
         };
         status::show(&bar, selected.values().copied());
         if explained_at.elapsed() >= EXPLAIN_EVERY {
@@ -112,8 +115,25 @@ fn unfinished_search(view: &View) -> String {
     )
 }
 
+fn uncopied_acls(view: &View, selected: &Selected<'_>) -> Option<String> {
+    let sources = selected.values().map(|topic| &topic.mirror.source);
+    let sources = sources.filter(|source| view.links.get(*source).is_some_and(|link| link.copies_acls));
+    let why = sources
+        .flat_map(|source| view.reports(source))
+        .find_map(|(_, report)| report.errors.get(COPY_ACLS))?;
+    Some(format!("the ACLs cannot be copied ({why})"))
+}
+
+fn is_deleted_at_source(topic: &TopicStatus) -> bool {
+    topic.partitions.len() == topic.partition_count
+        && topic.partitions.iter().all(|one| one.absent_ms.is_some_and(|absent_ms| absent_ms >= IDLE_MS))
+}
+
 /// Returns why a topic cannot be promoted yet.
 fn obstacle(topic: &TopicStatus, waited_ms: u64) -> Option<String> {
+    if topic.mirror.phase == Phase::Draining && is_deleted_at_source(topic) {
+        return None;
+    }
     let of_partition = |one: &PartitionStatus| match one
         .source
         .filter(|source| source.age_ms < waited_ms.min(IDLE_MS))
@@ -163,17 +183,18 @@ fn uncopied_offsets(view: &View, selected: &Selected<'_>, level_for: Duration) -
 
 pub(super) fn failover(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
     let view = cluster.view()?;
-    open(cluster, &view, &mirrors(&view, topics)?, topics.all, true)
+    open(cluster, &view, &mirrors(&view, topics)?, topics.all, None)
 }
 
-/// Opens topics for writes, and reports what they lack.
+/// Opens topics for writes, and reports what they lack. A failover has no `consumers`.
 fn open(
     cluster: &mut Cluster,
     view: &View,
     selected: &Selected<'_>,
     is_all: bool,
-    is_forced: bool,
+    consumers: Option<&ConsumerWatch>,
 ) -> Result<Outcome, Failure> {
+    let is_forced = consumers.is_none();
     let ends = |topic: &TopicStatus| {
         let mut ends = vec![-1; topic.partition_count];
         for one in &topic.partitions {
@@ -210,9 +231,23 @@ fn open(
     for group in &left_out {
         text += &format!("group {group:?} has already run here, so its offsets were not copied\n");
     }
+    let unselected: Vec<&String> = consumers.iter().flat_map(|consumers| &consumers.unselected).collect();
+    text.extend(unselected.iter().map(|group| {
+        format!("group {group:?} matches no --group pattern, so its offsets were not copied\n")
+    }));
+    let deleted: Vec<&str> =
+        selected.iter().filter(|(_, topic)| is_deleted_at_source(topic)).map(|(name, _)| *name).collect();
+    text.extend(deleted.iter().map(|name| {
+        format!("topic {name} was deleted at the source, and keeps the records that were copied\n")
+    }));
     let topic = |(name, topic): (&&str, &&TopicStatus)| json!({ "topic": name, "ends": ends(topic), "missing": status::lag(topic), "lag_seconds": seconds(topic) });
     Ok(Outcome::done(
         text,
-        json!({ "topics": selected.iter().map(topic).collect::<Vec<_>>(), "groups_not_copied": left_out }),
+        json!({
+            "topics": selected.iter().map(topic).collect::<Vec<_>>(),
+            "groups_not_copied": left_out,
+            "groups_not_selected": unselected,
+            "deleted_at_source": deleted,
+        }),
     ))
 }

@@ -1,18 +1,18 @@
-//! `mirror check` and `mirror start`. Both have every node check the source, so that a node which cannot reach
+//! `mirror check`, `start` and `alter`. They have every node check the source, so that a node which cannot reach
 //! it is found before it leads a partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use chronik_core_cli::cluster_command::{Failure, Outcome, table};
 use serde_json::json;
 
-use super::args::{Begin, Selection, StartMirrorArgs};
+use super::args::{AlterMirrorArgs, Begin, Selection, StartMirrorArgs};
 use super::cluster::Cluster;
 use super::counted;
 use crate::metadata::controller::mirrors::MirrorRequest;
 use crate::metadata::mirror::{Link, compile};
-use crate::mirror::jobs::{CheckReport, CheckedTopic, JobRequest, JobState, Work};
+use crate::mirror::jobs::{CheckReport, CheckedTopic, JobState, Work};
 
 fn link_of(selection: &Selection) -> Result<Link, Failure> {
     let (topics, groups) =
@@ -29,23 +29,13 @@ fn run_check(cluster: &mut Cluster, source: &str, link: &Link) -> Result<CheckRe
     let mut first: Option<CheckReport> = None;
     for node in view.nodes.keys() {
         let link = if first.is_none() { link.clone() } else { Link::default() };
-        let job = JobRequest { id: rand::random(), source: source.to_owned(), work: Work::Check(link) };
-        let report = loop {
-            if let JobState::Checked(report) = cluster.poll(*node, &job)? {
-                break *report;
-            }
-            if !cluster.deadline.pause() {
-                return Err(Failure::NotInTime(format!(
-                    "node {node} has not finished checking source {source}"
-                )));
-            }
-        };
+        let JobState::Checked(report) = cluster.run_job(*node, source, Work::Check(link))? else { continue };
         if first.as_ref().is_some_and(|first| first.cluster_id != report.cluster_id) {
             return Err(Failure::Refused(format!(
                 "on node {node}, [mirrors.{source}] names another cluster than on the other nodes"
             )));
         }
-        first.get_or_insert(report);
+        first.get_or_insert(*report);
     }
     Ok(first.unwrap_or_default())
 }
@@ -75,10 +65,14 @@ pub(super) fn check(cluster: &mut Cluster, selection: &Selection) -> Result<Outc
     let groups = if report.groups.is_empty() { "none".to_owned() } else { report.groups.join(", ") };
     let acls = if link.copies_acls || report.acls == 0 { "" } else { " (copied only with --acls)" };
     let _ = writeln!(text, "\ngroups: {groups}\nACLs: {}{acls}", report.acls);
-    text.extend(report.left_out.iter().map(|what| format!("not copied: {what}\n")));
+    text += &left_out(&report.left_out);
     text += &problems(&report.skipped, &report.problems);
     let is_well = report.skipped.is_empty() && report.problems.is_empty();
     Ok(Outcome::new(text, json!(report), is_well))
+}
+
+fn left_out(items: &[String]) -> String {
+    items.iter().map(|what| format!("not copied: {what}\n")).collect()
 }
 
 fn problems(skipped: &BTreeMap<String, String>, others: &[String]) -> String {
@@ -88,7 +82,8 @@ fn problems(skipped: &BTreeMap<String, String>, others: &[String]) -> String {
 }
 
 pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Outcome, Failure> {
-    let (source, link) = (&args.selection.source, link_of(&args.selection)?);
+    let source = &args.selection.source;
+    let link = Link { from_latest: args.from == Begin::Latest, ..link_of(&args.selection)? };
     if link.topics.is_empty() && !cluster.view()?.links.contains_key(source) {
         return Err(Failure::Refused("name the topics to mirror with --topic; '.*' matches all".to_owned()));
     }
@@ -100,12 +95,7 @@ pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Out
             problems.trim_end().replace('\n', "; ")
         )));
     }
-    let link = Link {
-        cluster_id: report.cluster_id,
-        from_latest: args.from == Begin::Latest,
-        rate: args.rate,
-        ..link
-    };
+    let link = Link { cluster_id: report.cluster_id, rate: args.rate, ..link };
     let before = cluster.view()?.links.get(source).map_or(0, |link| link.revision);
     cluster.change(&MirrorRequest::Start { source: source.clone(), link })?;
     loop {
@@ -120,8 +110,9 @@ pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Out
             let text = format!(
                 "mirroring {count} and the offsets of {groups} from {source}; `mirror status` shows the lag\n"
             );
-            let json = json!({ "topics": topics, "groups": report.groups, "skipped": skipped });
-            return Ok(Outcome::new(text + &problems(&skipped, &[]), json, skipped.is_empty()));
+            let json = json!({ "topics": topics, "groups": report.groups, "skipped": skipped, "left_out": report.left_out });
+            let text = text + &left_out(&report.left_out) + &problems(&skipped, &[]);
+            return Ok(Outcome::new(text, json, skipped.is_empty()));
         }
         if !cluster.deadline.pause() {
             return Err(Failure::NotInTime(
@@ -129,4 +120,59 @@ pub(super) fn start(cluster: &mut Cluster, args: &StartMirrorArgs) -> Result<Out
             ));
         }
     }
+}
+
+pub(super) fn alter(cluster: &mut Cluster, args: &AlterMirrorArgs) -> Result<Outcome, Failure> {
+    let source = &args.source;
+    let Some(before) = cluster.view()?.links.remove(source) else {
+        return Err(Failure::Refused(format!(
+            "nothing is mirrored from a source named {source}; see `mirror status`"
+        )));
+    };
+    let patterns = |new: &[String], old: &BTreeSet<String>| match new.is_empty() {
+        true => old.clone(),
+        false => new.iter().filter(|pattern| !pattern.is_empty()).cloned().collect(),
+    };
+    let link = Link {
+        topics: patterns(&args.topics, &before.topics),
+        groups: patterns(&args.groups, &before.groups),
+        copies_acls: args.acls.unwrap_or(before.copies_acls),
+        rate: args.rate.or(before.rate).filter(|rate| *rate > 0),
+        ..before.clone()
+    };
+    // Only what is added is checked, so that a selection can be reduced while the source is down.
+    let added = Link {
+        topics: &link.topics - &before.topics,
+        groups: &link.groups - &before.groups,
+        copies_acls: link.copies_acls && !before.copies_acls,
+        ..Link::default()
+    };
+    compile(&added.topics).and(compile(&added.groups)).map_err(Failure::Refused)?;
+    let report =
+        if added == Link::default() { CheckReport::default() } else { run_check(cluster, source, &added)? };
+    if !report.problems.is_empty() {
+        return Err(Failure::Refused(format!("nothing was changed: {}", report.problems.join("; "))));
+    }
+    cluster.change(&MirrorRequest::Alter { source: source.clone(), link: link.clone() })?;
+    let shown = |patterns: &BTreeSet<String>| match patterns.is_empty() {
+        true => "none".to_owned(),
+        false => patterns.iter().map(|pattern| format!("'{pattern}'")).collect::<Vec<_>>().join(", "),
+    };
+    let text = format!(
+        "source {source}\ntopics: {}\ngroups: {}\nACLs: {}\nrate: {}\n{}",
+        shown(&link.topics),
+        shown(&link.groups),
+        if link.copies_acls { "copied" } else { "not copied" },
+        link.rate.map_or("unlimited".to_owned(), |rate| format!("{rate} bytes per second")),
+        problems(&report.skipped, &[])
+    );
+    let json = json!({
+        "source": source,
+        "topic_patterns": link.topics,
+        "group_patterns": link.groups,
+        "acls": link.copies_acls,
+        "rate": link.rate,
+        "skipped": report.skipped,
+    });
+    Ok(Outcome::new(text, json, report.skipped.is_empty()))
 }

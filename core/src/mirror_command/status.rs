@@ -102,6 +102,7 @@ pub(super) fn run(cluster: &mut Cluster, args: &StatusArgs) -> Result<Outcome, F
     };
     let sources: Vec<Value> = view.links.keys().map(|source| source_json(&view, source)).collect();
     text.extend(view.links.keys().filter_map(|source| groups_line(&view, source)));
+    text.extend(view.links.keys().filter_map(|source| acls_line(&view, source)));
     let warnings = warnings(&view, &selected);
     text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
     let topics: Vec<Value> =
@@ -203,6 +204,16 @@ fn groups_line(view: &View, source: &str) -> Option<String> {
     };
     (!view.links[source].groups.is_empty())
         .then(|| format!("source {source}: copying the offsets of {}{others}\n", counted(copied, "group")))
+}
+
+fn acls_line(view: &View, source: &str) -> Option<String> {
+    let count = view.reports(source).map(|(_, report)| report.acl_changes_ignored).max()?;
+    (count > 0 && view.links[source].copies_acls).then(|| {
+        format!(
+            "source {source}: ignoring {} of applications whose topics are promoted\n",
+            counted(count, "ACL change")
+        )
+    })
 }
 
 fn source_json(view: &View, source: &str) -> Value {

@@ -14,6 +14,9 @@ use crate::mirror::jobs::{Comparison, JobRequest, JobState, Work};
 pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Failure> {
     let view = cluster.view()?;
     let selected = view.select(&topics.topics)?;
+    if selected.is_empty() {
+        return Err(Failure::Refused("there are no mirror topics, so nothing was compared".to_owned()));
+    }
     let mut results: BTreeMap<(String, i32), Comparison> = BTreeMap::new();
     for source in selected.values().map(|topic| &topic.mirror.source).collect::<BTreeSet<_>>() {
         let work = Work::Verify(selected.keys().map(|name| (*name).to_owned()).collect());
@@ -39,13 +42,24 @@ pub(super) fn run(cluster: &mut Cluster, topics: &Topics) -> Result<Outcome, Fai
             let counts = [one.equal, one.compacted, one.differences, one.not_copied.unsigned_abs()];
             sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
             problems.extend(one.first_difference.iter().map(|what| format!("{name}-{index}: {what}")));
-            problems.extend(one.error.iter().map(|why| format!("{name}-{index} was not compared: {why}")));
+            problems.extend(
+                one.error.iter().map(|why| format!("{name}-{index} was not compared in full: {why}")),
+            );
         }
         rows.push([(*name).to_owned()].into_iter().chain(sums.map(|sum| sum.to_string())).collect());
+    }
+    for (_, report) in view.links.keys().filter(|_| topics.all).flat_map(|source| view.reports(source)) {
+        problems.extend(
+            report.skipped.iter().map(|(topic, why)| format!("topic {topic} is not mirrored: {why}")),
+        );
     }
     let mut text =
         table(&["TOPIC", "EQUAL", "COMPACTED ON ONE SIDE", "DIFFERENT", "OFFSETS NOT COPIED"], &rows);
     text.extend(problems.iter().map(|problem| format!("problem: {problem}\n")));
+    let from_latest = selected.iter().filter(|(_, topic)| topic.mirror.starts.iter().any(|start| *start > 0));
+    text.extend(from_latest.map(|(name, _)| {
+        format!("{name} began with --from latest, so its older records were not compared\n")
+    }));
     let equal: u64 = results.values().map(|one| one.equal).sum();
     text.extend(problems.is_empty().then(|| format!("no difference in {}\n", counted(equal, "record"))));
     let json =
@@ -71,7 +85,7 @@ fn run_everywhere(
                     progress.entry(node).and_modify(|(done, total)| *done = *total);
                     results.extend(of_node);
                 }
-                JobState::Checked(_) | JobState::Failed(_) => {}
+                JobState::Checked(_) | JobState::Consumers(_) | JobState::Failed(_) => {}
             }
         }
         bar.set_length(progress.values().map(|(_, total)| *total).fold(0, u64::saturating_add));

@@ -168,7 +168,7 @@ impl Notices<'_> {
             .and_then(|text| reread(&path.display().to_string(), &text).map_err(|error| error.to_string()));
         match configs.and_then(|configs| Sources::read(&configs)) {
             Ok(sources) => self.mirrors.0.configure(sources, &self.mirrors.1),
-            Err(error) => tracing::warn!(error, "cannot reload [mirrors] from the node file"),
+            Err(error) => self.mirrors.0.reload_failed(error),
         }
     }
 

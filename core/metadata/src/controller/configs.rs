@@ -24,6 +24,7 @@ use super::{Controller, Plan, PlanContext, REQUEST_CONFIG_BYTES_MAX, RowError, u
 use crate::client_metrics;
 use crate::command::{CLIENT_METRICS, Command, ConfigScope, GROUPS};
 use crate::groups::CONFIGURED_GROUPS_MAX;
+use crate::mirror::FOLLOWED_CONFIGS;
 use crate::names::is_internal;
 use crate::state::MetadataState;
 
@@ -228,6 +229,14 @@ fn plan_resource(
         }
     }
     changes.retain(|name, value| current.get(name) != value.as_ref());
+    if matches!(&scope, ConfigScope::Topic(id) if state.mirrors().is_mirror(id))
+        && let Some(name) = changes.keys().find(|name| FOLLOWED_CONFIGS.contains(&name.as_str()))
+    {
+        let message = format!(
+            "{name} of a mirror topic follows its source. Change it there, or after `mirror promote`."
+        );
+        return Err(RowError::new(ResponseError::PolicyViolation, message));
+    }
     let mut after = current.clone();
     for (name, value) in &changes {
         match value {

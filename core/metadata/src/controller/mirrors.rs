@@ -65,6 +65,8 @@ pub enum MirrorRequest {
     Fail { topic: TopicId, why: String },
     /// Sets [`MirrorTopic::may_lack_tombstones`].
     FellBehind { topic: TopicId },
+    /// Replaces a source's patterns and options, unless they have changed since the revision in `link`.
+    Alter { source: String, link: Link },
 }
 
 impl Controller {
@@ -97,6 +99,7 @@ fn commands_for(
     let state = &draft.state;
     match request {
         MirrorRequest::Start { source, link } => start(state, source, link, is_supported),
+        MirrorRequest::Alter { source, link } => alter(state, source, link),
         MirrorRequest::Close { source } => {
             let Link { cluster_id, rate, revision, mut groups, .. } = link_of(state, source)?.clone();
             // A topic that was found during the promotion still needs its offsets.
@@ -210,6 +213,19 @@ fn start(
     (link.from_latest, link.revision) = (new.from_latest, link.revision + 1);
     let feature = is_first.then(|| Command::SetFeature { name: MIRRORS.to_owned(), level: 1 });
     Ok(feature.into_iter().chain([set_link(source, Some(link))]).collect())
+}
+
+fn alter(state: &MetadataState, source: &str, new: &Link) -> Result<Vec<Command>, String> {
+    let Link { cluster_id, revision, from_latest, .. } = link_of(state, source)?.clone();
+    if revision != new.revision {
+        return Err(format!("the settings of source {source} have changed; run the command again"));
+    }
+    compile(&new.topics).and(compile(&new.groups))?;
+    let rate = new.rate.filter(|rate| *rate > 0);
+    Ok(vec![set_link(
+        source,
+        Some(Link { cluster_id, revision: revision + 1, from_latest, rate, ..new.clone() }),
+    )])
 }
 
 /// Applies `change` to each topic, which is given with its id and its partition count.

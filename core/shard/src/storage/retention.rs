@@ -63,8 +63,11 @@ fn apply_retention(context: &mut ShardContext, group: RaftGroupId) {
     expire_producers(context, group);
     let wall_ms = context.now.wall_ms;
     let leads = matches!(context.driver.leadership(group), Some(Leadership::Leader { .. }));
+    // A mirror's log start follows that of its source, whose segments expire at other times.
+    let is_mirror = context.is_mirror(group);
     let Some(partition) = context.partitions.get_mut(&group) else { return };
     if !leads
+        || is_mirror
         || partition.trimming
         || partition.is_being_restored()
         || group == RaftGroupId::METADATA

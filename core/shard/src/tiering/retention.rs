@@ -109,8 +109,10 @@ impl Retention {
         if partition.trimming || !partition.config.cleanup_delete || !partition.is_retained_in_store() {
             return Ok(());
         }
-        let (retention_ms, retention_bytes) =
-            (partition.config.retention_ms, partition.config.retention_bytes);
+        let (retention_ms, retention_bytes) = match context.is_mirror(group) {
+            true => (None, None),
+            false => (partition.config.retention_ms, partition.config.retention_bytes),
+        };
         // The rest of the segment that contains the tiered end is not counted, because its size is not known.
         let total_bytes = list.total_bytes() + partition.files.bytes_around(list.end()).1;
         let has_expired = |row: &Row| {

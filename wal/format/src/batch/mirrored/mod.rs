@@ -16,7 +16,7 @@ use super::{BatchError, BatchInfo, HEADER_BYTES, LENGTH_PREFIX_BYTES};
 use super::{batches, check_crc, remove_producer, removed};
 use crate::compress::DecompressCaps;
 use crate::planted::{Bug, is_planted};
-use crate::records::Records;
+use crate::records::{Record, Records};
 use crate::types::{KafkaOffset, LeaderEpoch};
 
 /// Maximum number of offsets of one empty batch.
@@ -56,6 +56,8 @@ pub struct Fingerprint {
     next: KafkaOffset,
     record_count: i32,
     records_crc: u32,
+    /// In a compacted topic, the offset and a checksum of the last record.
+    last_record: Option<(KafkaOffset, u32)>,
 }
 
 impl Fingerprint {
@@ -68,14 +70,39 @@ impl Fingerprint {
             next: info.next_offset(),
             record_count: info.record_count,
             records_crc,
+            last_record: None,
         }
     }
 
-    /// Compaction keeps a batch's range of offsets, but may remove some of its records.
-    fn agrees_with(&self, other: &Self) -> bool {
-        (self.base, self.next) == (other.base, other.next)
-            && (self.record_count != other.record_count || self.records_crc == other.records_crc)
+    /// Returns the fingerprint of a batch in a compacted topic. Compaction may encode a record again, so this one is
+    /// of the record's contents.
+    #[must_use]
+    pub fn of_compacted(info: &BatchInfo, batch: &[u8]) -> Option<Self> {
+        Some(Self { last_record: Some(record_checksums(batch).pop()?), ..Self::of(info, batch) })
     }
+
+    /// Compaction keeps a batch's range of offsets, but may remove some of its records.
+    fn agrees_with(&self, info: &BatchInfo, batch: &[u8]) -> bool {
+        let other = Self::of(info, batch);
+        let has_same_records = match self.last_record {
+            Some((offset, crc)) => record_checksums(batch).iter().all(|one| one.0 != offset || one.1 == crc),
+            None => self.record_count != other.record_count || self.records_crc == other.records_crc,
+        };
+        (self.base, self.next) == (other.base, other.next) && has_same_records
+    }
+}
+
+fn record_checksums(batch: &[u8]) -> Vec<(KafkaOffset, u32)> {
+    let Ok(records) = Records::open(batch, &DecompressCaps::default()) else { return Vec::new() };
+    let checksum = |record: Record<'_>| {
+        let parts = [
+            &record.timestamp.to_be_bytes(),
+            record.key.unwrap_or_default(),
+            record.value.unwrap_or_default(),
+        ];
+        (record.offset, parts.into_iter().fold(0, crc32c::crc32c_append))
+    };
+    records.iter().flatten().map(checksum).collect()
 }
 
 /// One partition of a Fetch response from the source.
@@ -188,8 +215,10 @@ impl Cursor {
         let Some(expected) = self.expected.take_if(|expected| info.next_offset() > expected.base) else {
             return Ok(());
         };
-        let is_removed = info.base_offset >= expected.next || info.is_without_records();
-        match is_removed || (is_copied && expected.agrees_with(&Fingerprint::of(info, batch))) {
+        // chronik serves a marker without a producer for a gap at the end of a log.
+        let is_gap = info.is_without_records() || (info.is_control() && !info.has_producer_id());
+        match info.base_offset >= expected.next || is_gap || (is_copied && expected.agrees_with(info, batch))
+        {
             true => Ok(()),
             false => Err(MirrorError::Diverged(expected.base)),
         }

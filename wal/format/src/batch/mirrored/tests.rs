@@ -152,3 +152,27 @@ fn a_batch_that_was_committed_during_the_fetch_waits_for_the_next_response() {
     let beyond = "the source's batch at offset 3 is beyond its high watermark 3";
     assert_eq!(convert(&mut cursor, &[plain(3, 1)], &[], 3), beyond);
 }
+
+#[test]
+fn a_compacted_source_may_remove_records_but_not_replace_them() {
+    let batch = |offset, values: &[&[u8]]| {
+        let mut builder = BatchBuilder::new();
+        values.iter().for_each(|value| _ = builder.push(5, Some(b"key"), Some(value)));
+        at(offset, builder.build().unwrap())
+    };
+    let copied = batch(3, &[b"a", b"b"]);
+    let last = Fingerprint::of_compacted(&peek(&copied).unwrap(), &copied);
+    let gap_marker = marker(4, -1, true);
+    for (first, is_same) in [
+        (Some(copied.clone()), true),
+        (None, true),
+        (Some(gap_marker), true),
+        (Some(batch(3, &[b"a", b"other"])), false),
+        (Some(batch(4, &[b"b"])), false),
+        (Some(marker(4, 1, true)), false),
+    ] {
+        let source: Vec<_> = first.into_iter().chain([batch(5, &[b"c"])]).collect();
+        let converted = convert(&mut Cursor::new(KafkaOffset(5), last), &source, &[], 6);
+        assert_eq!(converted == "5-5:1", is_same, "{converted}");
+    }
+}
