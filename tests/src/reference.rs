@@ -213,6 +213,12 @@ impl ReferenceKafka {
         self.nodes.iter().filter_map(|node| Some(node.process.as_ref()?.id())).collect()
     }
 
+    /// Returns the path of a node's `server.properties`.
+    #[must_use]
+    pub fn properties(&self, number: usize) -> PathBuf {
+        self.home(number).join("server.properties")
+    }
+
     /// Returns the log directory of the first node.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
@@ -238,11 +244,14 @@ fn write_configs(directory: &Path, node: usize, ports: &[(u16, u16)], further: &
         controllers.join(","),
         directory.join("data").display()
     );
+    let own = std::cell::LazyCell::new(|| free_port().to_string());
     for (name, value) in further {
         // A later line overrides an earlier line for the same config. A caller that adds a listener must
-        // therefore repeat the default listeners, and uses these placeholders for their ports.
+        // therefore repeat the default listeners, and uses these placeholders for their ports, and `{own}` for
+        // a third port of each node.
         let value =
             value.replace("{port}", &port.to_string()).replace("{controller}", &controller.to_string());
+        let value = if value.contains("{own}") { value.replace("{own}", &*own) } else { value };
         text.push_str(&format!("{name}={value}\n"));
     }
     std::fs::write(directory.join("log4j2.properties"), LOG_CONFIG).expect("the log config can be written");

@@ -3,11 +3,13 @@
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.HashMap;
 import org.apache.kafka.common.TopicPartition;
 
 /**
  * {@code follow HOST:PORT ISOLATION TOPIC...} reads partition 0 of each topic from its start and prints a
- * {@code topic offset key value} line for each record until it is killed.
+ * {@code topic offset key value} line for each record until it is killed. It prints
+ * {@code @topic position} whenever a position changes.
  */
 final class Follow {
     private Follow() {
@@ -18,9 +20,16 @@ final class Follow {
         var configs = Checks.configs(bootstrap, "isolation.level", arguments[2], "auto.offset.reset", "earliest");
         try (var consumer = RoundTrip.consumer(configs)) {
             consumer.assign(partitions);
+            var positions = new HashMap<TopicPartition, Long>();
             while (true) {
                 for (var record : consumer.poll(Duration.ofMillis(500))) {
                     System.out.println(record.topic() + " " + record.offset() + " " + text(record.key()) + " " + text(record.value()));
+                }
+                for (var partition : partitions) {
+                    Long position = consumer.position(partition);
+                    if (!position.equals(positions.put(partition, position))) {
+                        System.out.println("@" + partition.topic() + " " + position);
+                    }
                 }
             }
         }

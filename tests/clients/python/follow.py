@@ -1,5 +1,6 @@
 """Readers for the every_log suite: `follow.py CLIENT HOST:PORT ISOLATION TOPIC...` reads partition 0 of each topic from its start
-and prints a `topic offset key value` line for each record until it is killed.
+and prints a `topic offset key value` line for each record until it is killed. It prints `@topic position` whenever a
+position changes.
 
 Each reader imports only its own library, because several of them start at once.
 """
@@ -13,6 +14,15 @@ def show(topic: str, offset: int, key: bytes, value: bytes | None) -> None:
     print(f"{topic} {offset} {key.decode()} {(value or b'').decode()}", flush=True)
 
 
+POSITIONS: dict[str, int] = {}
+
+
+def show_position(topic: str, position: int) -> None:
+    if POSITIONS.get(topic) != position:
+        POSITIONS[topic] = position
+        print(f"@{topic} {position}", flush=True)
+
+
 def with_confluent(bootstrap: str, isolation: str, *topics: str) -> None:
     from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
@@ -23,6 +33,8 @@ def with_confluent(bootstrap: str, isolation: str, *topics: str) -> None:
         for message in consumer.consume(100, 0.1):
             check(message.error() is None, message.error())
             show(message.topic(), message.offset(), message.key(), message.value())
+        for partition in consumer.position(consumer.assignment()):
+            show_position(partition.topic, partition.offset)
 
 
 def with_kafka_python(bootstrap: str, isolation: str, *topics: str) -> None:
@@ -30,8 +42,12 @@ def with_kafka_python(bootstrap: str, isolation: str, *topics: str) -> None:
 
     consumer = KafkaConsumer(bootstrap_servers=bootstrap.split(","), isolation_level=isolation, auto_offset_reset="earliest")
     consumer.assign([TopicPartition(topic, 0) for topic in topics])
-    for record in consumer:
-        show(record.topic, record.offset, record.key, record.value)
+    while True:
+        for records in consumer.poll(200).values():
+            for record in records:
+                show(record.topic, record.offset, record.key, record.value)
+        for partition in consumer.assignment():
+            show_position(partition.topic, consumer.position(partition))
 
 
 async def with_aiokafka(bootstrap: str, isolation: str, *topics: str) -> None:
@@ -42,8 +58,12 @@ async def with_aiokafka(bootstrap: str, isolation: str, *topics: str) -> None:
                                 metadata_max_age_ms=2000)
     await consumer.start()
     consumer.assign([TopicPartition(topic, 0) for topic in topics])
-    async for record in consumer:
-        show(record.topic, record.offset, record.key, record.value)
+    while True:
+        for records in (await consumer.getmany(timeout_ms=200)).values():
+            for record in records:
+                show(record.topic, record.offset, record.key, record.value)
+        for partition in consumer.assignment():
+            show_position(partition.topic, await consumer.position(partition))
 
 
 main({

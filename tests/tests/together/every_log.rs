@@ -1,21 +1,23 @@
 //! Tests that every client can read every kind of partition log from a three-node cluster: empty, compacted,
-//! truncated by DeleteRecords, transactional, and combinations of these.
+//! truncated by DeleteRecords, transactional, mirrored, restored, tiered, and combinations of these.
 //!
 //! The partition logs are written once. The test then starts one reader for each client and isolation level.
-//! Each reader consumes all the partitions and prints `topic offset key value` lines. When the readers have
-//! caught up, the open transactions are committed and each partition gets one more record. That last step
+//! Each reader consumes all the partitions and prints `topic offset key value` lines. A client that knows its
+//! position also prints `@topic position`. When the readers have caught up, the open transactions are committed and each partition gets one more record. That last step
 //! exposes any reader that stalled, rewound or overshot at the end of a partition.
 
 use chronik_net::codec::{ApiKey, ErrorCode};
-use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
+use chronik_tests::broker::Broker;
+use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
 use chronik_tests::process::{Process, eventually, soon};
 use chronik_tests::program::{go, java, node, python};
 use chronik_tests::records::now_ms;
+use chronik_tests::store::{TIERED, wait_until_remote};
 use chronik_tests::toolchain::Toolchain;
-use chronik_tests::topics::{create_replicated, text, try_delete_records};
+use chronik_tests::topics::{alter, create, create_replicated, text, try_delete_records};
 use chronik_tests::transactions::{TRANSACTION, UNCOMMITTED, end_offset, find_coordinator};
 use chronik_tests::wire::Connection;
-use chronik_tests::{lock, report};
+use chronik_tests::{lock, paths, report};
 use chronik_wal::compress::{Compression, CompressionLevels, DecompressCaps};
 use chronik_wal::records::{BatchBuilder, Records};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -117,6 +119,18 @@ const LOGS: &[(&str, &[Step])] = &[
     ]),
 ];
 
+/// The topics that come from another cluster. Each ends in a gap, where that cluster has markers and aborted records.
+const MOVED: [&str; 3] = ["restored", "mirrored", "mirrored-tiered"];
+const MOVED_STEPS: &[Step] = &[
+    Transactional(0, "a b"),
+    Commit(0),
+    Plain("c"),
+    Transactional(0, "d"),
+    Commit(0),
+    Transactional(0, "e"),
+    Abort(0),
+];
+
 /// The outcome of a record's transaction. A record outside a transaction counts as committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
@@ -203,12 +217,32 @@ impl Log {
             ("segment.bytes", segment_bytes.as_str()),
             ("min.cleanable.dirty.ratio", "0"),
         ];
-        create_replicated(&mut nodes.0[0], topic, 1, &configs);
+        let create = if nodes.0.len() == 1 { create } else { create_replicated };
+        create(&mut nodes.0[0], topic, 1, &configs);
         let mut log = Self { topic, timestamp: now_ms(), ..Self::default() };
         for step in steps {
             log.apply(nodes, *step);
         }
         log
+    }
+
+    /// Writes logs to another cluster, and restores or mirrors them. `cluster` must be empty.
+    fn moved(source: &Broker, cluster: &mut Cluster, url: &str) -> [Self; 3] {
+        let there = &mut Nodes(vec![source.connect()]);
+        let restored = Self::write(there, MOVED[0], MOVED_STEPS);
+        alter(&mut there.0[0], MOVED[0], &TIERED);
+        wait_until_remote(&mut there.0[0], MOVED[0], 0);
+        cluster.command(&format!("cluster restore --from {url}"));
+        let [mirrored, tiered] = [MOVED[1], MOVED[2]].map(|topic| Self::write(there, topic, MOVED_STEPS));
+        cluster.command("mirror start old --topic mirrored.*");
+        cluster.command("mirror promote --all");
+        let leader = cluster.leader(MOVED[2], 0);
+        alter(&mut cluster.connect(leader), MOVED[2], &TIERED);
+        wait_until_remote(&mut cluster.connect(leader), MOVED[2], 0);
+        [restored, mirrored, tiered].map(|mut log| {
+            log.records.retain(|record| record.outcome == Outcome::Committed);
+            log
+        })
     }
 
     fn apply(&mut self, nodes: &mut Nodes, step: Step) {
@@ -418,6 +452,7 @@ struct Reader {
     /// Whether the client returns transaction markers and aborted records at both isolation levels. kafka-go
     /// does, even with Apache Kafka.
     is_unfiltered: bool,
+    knows_position: bool,
     process: Process,
     output: PathBuf,
     errors: PathBuf,
@@ -429,15 +464,31 @@ impl Reader {
         let name = format!("{}-{isolation}", client.name);
         let [output, errors] = ["out", "err"].map(|end| cluster.directory().join(format!("{name}.{end}")));
         let mut command = client.command(&cluster.bootstrap(), isolation);
-        command.args(LOGS.iter().map(|(topic, _)| topic)).stdin(Stdio::null());
+        command.args(LOGS.iter().map(|(topic, _)| topic)).args(MOVED).stdin(Stdio::null());
         command.stdout(File::create(&output).expect("a file")).stderr(File::create(&errors).expect("a file"));
         let process = Process::spawn(&name, &mut command).expect("a reader starts");
-        Self { name, reads_committed, is_unfiltered: client.name == "kafka-go", process, output, errors }
+        let knows_position = matches!(client.toolchain, Toolchain::Java | Toolchain::Python);
+        let is_unfiltered = client.name == "kafka-go";
+        Self { name, reads_committed, is_unfiltered, knows_position, process, output, errors }
+    }
+
+    /// Returns the offset up to which the reader may read.
+    fn limit(&self, log: &Log) -> i64 {
+        log.oldest_open().filter(|_| self.reads_committed).map_or(log.end, |(offset, _)| offset)
+    }
+
+    /// Returns a description of the reader's position, unless that is the end of what it may read.
+    fn wrong_position(&self, output: &str, log: &Log) -> Option<String> {
+        let (prefix, limit) = (format!("@{} ", log.topic), self.limit(log));
+        let position = output.lines().rev().find_map(|line| line.strip_prefix(&prefix)?.parse().ok());
+        // librdkafka has no position until it has read something.
+        (self.knows_position && limit > log.start && position != Some(limit))
+            .then(|| format!("{}, {}: position {position:?}, expected {limit}", self.name, log.topic))
     }
 
     /// Returns the `offset key value` lines that the reader must print for `log`.
     fn expected(&self, log: &Log) -> Vec<String> {
-        let limit = log.oldest_open().filter(|_| self.reads_committed).map_or(log.end, |(offset, _)| offset);
+        let limit = self.limit(log);
         let sees_aborted = self.is_unfiltered || !self.reads_committed;
         log.retained()
             .filter(|record| record.offset < limit && (sees_aborted || record.outcome != Outcome::Aborted))
@@ -462,7 +513,7 @@ impl Reader {
                 .collect();
             (found != wanted).then(|| format!("{}, {}: {found:?}, expected {wanted:?}", self.name, log.topic))
         };
-        logs.iter().filter_map(compare).collect()
+        logs.iter().filter_map(|log| compare(log).or_else(|| self.wrong_position(&output, log))).collect()
     }
 
     /// Describes the reader's exit, if it has exited. The Go programs print their reason to standard output.
@@ -503,7 +554,17 @@ fn check(when: &str, readers: &mut [Reader], logs: &[Log]) {
 fn every_client_reads_every_kind_of_log() {
     let clients: Vec<Client> = CLIENTS.into_iter().filter(|client| client.toolchain.ready()).collect();
     let _machine = lock::machine_shared();
-    let cluster = Cluster::start_with("every-log", Options::default().kafka("log.cleaner.backoff.ms", "100"));
+    let bucket = paths::scratch("every-log-bucket");
+    let url = bucket.path().to_str().expect("a UTF-8 path");
+    let source = Broker::start_with(
+        "every-log-source",
+        super::tiered_topics::with_store(Default::default(), bucket.path()),
+    );
+    let mut cluster = Cluster::prepare("every-log", super::tiered_restore::options(url));
+    (1..=3).for_each(|id| cluster.set_more(id, &super::mirror_topics::table(&source.address())));
+    cluster.start_all();
+    let moved = Log::moved(&source, &mut cluster, url);
+    drop(source);
     // Followers serve a client that reports a rack, so every replica can be checked.
     let mut nodes = Nodes(cluster.ids().into_iter().map(|id| cluster.connect(id).in_rack("any")).collect());
     let mut logs: Vec<Log> =
@@ -511,6 +572,7 @@ fn every_client_reads_every_kind_of_log() {
     for log in &logs {
         log.wait_compacted(&mut nodes);
     }
+    logs.extend(moved);
 
     let mut readers = Vec::new();
     for client in clients {

@@ -47,6 +47,8 @@ mod many_producers;
 mod mirror_clients;
 mod mirror_kafka;
 mod mirror_maker;
+mod mirror_moves;
+mod mirror_secured;
 mod mirror_sources;
 mod mirror_topics;
 mod mistakes;

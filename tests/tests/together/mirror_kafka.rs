@@ -37,14 +37,10 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     let few = [("offsets.topic.num.partitions", "3"), ("transaction.state.log.num.partitions", "3")];
     let kafka = ReferenceKafka::start(&[quick, few].concat());
     let (page, machine, there) = (Page::at(PAGE), Machine(paths::scratch("moving")), kafka.address());
-    let [import, copy, switch, stop, _] = &page.commands()[..] else { panic!("{:?}", page.commands()) };
+    let [_, _, copy, _, switch, stop] = &page.commands()[..] else { panic!("{:?}", page.commands()) };
     let path = |line: &String| line.replace("chronik-server", "target/release/chronik-server");
-    std::fs::copy(
-        kafka.data_dir().with_file_name("server.properties"),
-        machine.0.path().join("server.properties"),
-    )
-    .unwrap();
-    assert!(machine.run(&path(&import[0])).contains("wrote node.toml; start the node with"));
+    let import = format!("chronik-server config import {}", kafka.properties(1).display());
+    assert!(machine.run(&path(&import)).contains("wrote node.toml; start the node with"));
     let refusal = machine
         .try_run(&format!("target/release/chronik-server start --data-dir {}", kafka.data_dir().display()));
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("is a log directory of Apache Kafka"));
@@ -92,29 +88,4 @@ fn kafka_is_moved_as_the_page_shows_while_a_node_is_killed() {
     let sent = before.lines().find_map(|line| line.strip_prefix("sent ")).expect("the counts");
     run("after", java_class("Moving").args(["after", &here]).args(sent.split(' ')));
     follow(stop);
-}
-
-#[test]
-#[ignore = "needs Java: run tests/run-ignored"]
-fn a_jks_store_is_converted_as_the_page_shows() {
-    if !Toolchain::Java.ready() {
-        return;
-    }
-    let machine = Machine(paths::scratch("jks"));
-    let password = "export STORE_PASSWORD=changeit";
-    let store = "-storetype JKS -storepass changeit -alias node -noprompt";
-    machine.run(&format!(
-        "keytool -genkeypair -keyalg EC -dname CN=localhost -ext san=dns:localhost -keypass changeit -keystore keystore.jks {store}\n\
-         keytool -exportcert -file node.der -keystore keystore.jks {store}\n\
-         keytool -importcert -file node.der -keystore truststore.jks {store}"
-    ));
-    machine.run(&format!("{password}\n{}", Page::at(PAGE).commands().last().expect("a block").join("\n")));
-    let [certificate, key, trusted] =
-        ["node.pem", "node.key", "ca.pem"].map(|name| machine.0.path().join(name));
-    let tables = format!(
-        "[tls]\ncertificate = {certificate:?}\nkey = {key:?}\ntrusted = {trusted:?}\n\
-         [listeners.SSL]\nbind = \"127.0.0.1:0\"\nsecurity_protocol = \"SSL\"\n"
-    );
-    let options = chronik_tests::broker::Options { tables, ..Default::default() };
-    assert!(chronik_tests::broker::Broker::start_with("jks", options).log().contains("SSL://127.0.0.1"));
 }

@@ -56,6 +56,7 @@ struct Script {
     instead: Option<(i16, Vec<u8>)>,
     /// Whether each response announces 2 GiB.
     is_huge: bool,
+    is_deleted: bool,
 }
 
 struct ScriptedSource {
@@ -125,6 +126,7 @@ fn respond(
                 .map(|index| MetadataResponsePartition::default().with_partition_index(index));
             let topic = MetadataResponseTopic::default()
                 .with_name(Some(text("t").into()))
+                .with_error_code(if script.is_deleted { 3 } else { 0 })
                 .with_partitions(partitions.collect());
             let response = MetadataResponse::default().with_cluster_id(Some(text("scripted")));
             response.with_brokers(vec![broker]).with_topics(vec![topic]).encode(out, version)
@@ -234,6 +236,29 @@ fn a_misbehaving_source_ends_neither_the_node_nor_the_mirror_s_records() {
     mirror.restart();
     let read = read_from(&mut mirror.connect(), "t", 0, START).unwrap();
     assert_eq!(read.into_iter().map(|record| record.value).collect::<Vec<_>>(), [&b"first"[..], b"second"]);
+}
+
+#[test]
+fn a_topic_without_an_id_that_disappears_and_returns_is_not_continued() {
+    let _machine = lock::machine_shared();
+    let source = ScriptedSource::start(Script {
+        partitions: 1,
+        end: 1,
+        records: batch_at(0, "old"),
+        ..Script::default()
+    });
+    let mirror = mirror_of("returning", &format!("127.0.0.1:{}", source.port), Options::default());
+    let here = &mirror.address();
+    succeeds(here, "start old --topic t");
+    succeeds(here, "status --wait");
+    source.change(|script| script.is_deleted = true);
+    status_shows(here, "the topic does not exist at the source");
+    // The new topic no longer has the offset that could be compared.
+    source.change(|script| {
+        (script.is_deleted, script.start, script.end, script.records) = (false, 1, 2, batch_at(1, "new"))
+    });
+    status_shows(here, "the topic was deleted and created again at the source");
+    assert_eq!(list_offset(&mut mirror.connect(), "t", 0, -1).1, 1);
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub(super) fn status_shows(bootstrap: &str, wanted: &str) {
     }
 }
 
-fn produce(connection: &mut Connection, topic: &str, partition: i32, values: &[&str]) {
+pub(super) fn produce(connection: &mut Connection, topic: &str, partition: i32, values: &[&str]) {
     eventually("the records are accepted", TIMEOUT, || {
         connection.produce(topic, partition, batch(values)).expect("a response").error == ErrorCode::None
     });
@@ -87,7 +87,9 @@ fn records(connection: &mut Connection, topic: &str, mut offset: i64) -> Vec<(i6
             let text = |record: Record<'_>| {
                 (record.offset.0, String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned())
             };
-            found.extend(records.iter().flatten().map(text).filter(|(at, _)| *at >= offset));
+            found.extend(
+                records.iter().flatten().map(text).filter(|(at, _)| *at >= offset && !info.is_control()),
+            );
             offset = info.next_offset().0;
         }
         response.error == ErrorCode::None && offset >= response.high_watermark
@@ -102,7 +104,7 @@ fn three_nodes(name: &str, source: &Broker, options: Options) -> Cluster {
     cluster
 }
 
-fn committed(bootstrap: &str, group: &str) -> Vec<i64> {
+pub(super) fn committed(bootstrap: &str, group: &str) -> Vec<i64> {
     let (_, text) = server(bootstrap, &format!("group describe {group} --json"));
     let offsets = text.split("\"committed\": ").skip(1);
     offsets.filter_map(|rest| rest.split([',', '\n']).next()?.parse().ok()).collect()
@@ -113,7 +115,7 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     let _machine = lock::machine_shared();
     let source = Broker::start("move-source");
     let there = &mut source.connect();
-    create(there, "orders", 3, &[("retention.ms", "123456789"), ("segment.ms", "999999")]);
+    create(there, "orders", 3, &[("retention.ms", "123456789"), ("min.cleanable.dirty.ratio", "0.25")]);
     create(there, "payments", 1, &[]);
     create(there, "other", 1, &[]);
     let first_id = there.init_producer_id();
@@ -132,7 +134,7 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     let here = &cluster.bootstrap();
     let checked = succeeds(here, "check old");
     assert!(
-        checked.contains("segment.ms=999999") && checked.contains("groups: moved-early, waits"),
+        checked.contains("min.cleanable.dirty.ratio=0.25") && checked.contains("groups: moved-early, waits"),
         "{checked}"
     );
     assert!(
@@ -189,6 +191,7 @@ fn a_cluster_is_moved_through_a_kill_and_keeps_its_offsets() {
     assert_eq!((written.error, written.base_offset), (ErrorCode::None, 63));
     produce(there, "orders", 0, &["forgotten producer"]);
     status_shows(here, "topic orders is promoted, but its source has 1 offset beyond");
+    fails(here, "verify orders", "the record at offset 63 was written to the source, but was not copied");
     assert_eq!(records(leader, "orders", 63), [(63, "d".to_owned()), (64, "e".to_owned())]);
     fails(here, "resume orders", "already promoted");
     succeeds(here, "stop old");

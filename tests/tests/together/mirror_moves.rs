@@ -1,0 +1,171 @@
+//! What a team relies on when it moves applications one at a time: nothing is left behind, and no command reports
+//! a success that it has not checked.
+
+use std::time::{Duration, Instant};
+
+use chronik_net::codec::modern::ModernRequest;
+use chronik_net::codec::{ApiKey, ErrorCode};
+use chronik_tests::broker::{Broker, Options};
+use chronik_tests::groups::joining;
+use chronik_tests::lock;
+use chronik_tests::process::eventually;
+use chronik_tests::records::now_ms;
+use chronik_tests::store::list_offset;
+use chronik_tests::topics::{alter, alter_code, create, delete, text};
+use chronik_tests::transactions::{Writer, find_coordinator};
+use chronik_wal::records::BatchBuilder;
+use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+
+use super::mirror_topics::{TIMEOUT, committed, fails, mirror_of, produce, server, succeeds};
+
+fn options() -> Options {
+    Options::default().quick_groups().kafka("offsets.topic.num.partitions", "1")
+}
+
+/// Limits the rate at which all clients with this id or user name fetch from a broker.
+pub(super) fn limit_fetches(
+    connection: &mut chronik_tests::wire::Connection,
+    entity: (&str, &str),
+    bytes_per_s: f64,
+) {
+    let entity =
+        EntityData::default().with_entity_type(text(entity.0)).with_entity_name(Some(text(entity.1)));
+    let change = OpData::default().with_key(text("consumer_byte_rate")).with_value(bytes_per_s);
+    let entry = EntryData::default().with_entity(vec![entity]).with_ops(vec![change]);
+    let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
+    let response: AlterClientQuotasResponse =
+        connection.ask(ApiKey::AlterClientQuotas, 1, &request).expect("a response");
+    assert_eq!(response.entries[0].error_code, 0);
+}
+
+#[test]
+fn partitions_that_end_in_a_marker_delay_nothing_after_a_restart() {
+    let _machine = lock::machine_shared();
+    let source = Broker::start_with("marker-source", options());
+    let (there, mut writer) = (&mut source.connect(), Writer::start(&source, "pay"));
+    let topics: Vec<String> = (0..8).map(|number| format!("payments-{number}")).collect();
+    for topic in &topics {
+        create(there, topic, 1, &[("cleanup.policy", "delete")]);
+        eventually("the record is written", TIMEOUT, || writer.write(topic, "paid") == 0);
+    }
+    assert_eq!(writer.end(true), 0);
+    let mut mirror = mirror_of("marker-mirror", &source.address(), options());
+    let here = &mirror.address();
+    succeeds(here, "start old --topic .*");
+    succeeds(here, "status --wait");
+    mirror.stop_cleanly();
+    mirror.restart();
+
+    // A fetch that finds only the gap gets a marker at once.
+    let (local, begun) = (&mut mirror.connect(), Instant::now());
+    let mut found = None;
+    eventually("the gap is served", TIMEOUT, || {
+        found = local.fetch(&topics[0], 0, 1, 20_000).expect("a response").records.first().cloned();
+        found.is_some()
+    });
+    let info = chronik_wal::batch::peek(&found.unwrap()).unwrap();
+    assert!(info.is_control() && info.next_offset().0 == 2 && begun.elapsed() < Duration::from_secs(20));
+    topics.iter().for_each(|topic| produce(there, topic, 0, &["later"]));
+    succeeds(here, "status --wait");
+    assert!(succeeds(here, "verify --all").ends_with("no difference in 16 records\n"));
+}
+
+#[test]
+fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_group() {
+    let _machine = lock::machine_shared();
+    let source =
+        Broker::start_with("consumers-source", Options::default().kafka("offsets.topic.num.partitions", "1"));
+    let there = &mut source.connect();
+    for topic in ["orders", "gone", "_confluent-ksql-app_command_topic", "_confluent-metrics"] {
+        create(there, topic, 1, &[]);
+        produce(there, topic, 0, &["a", "b"]);
+    }
+    for group in ["billing", "monitor"] {
+        assert_eq!(server(&source.address(), &format!("group reset {group} --topic orders --to 1")).0, 0);
+    }
+    let mirror = mirror_of("consumers-mirror", &source.address(), options());
+    let here = &mirror.address();
+    let started = succeeds(here, "start old --topic .* --group .*");
+    assert!(
+        started.contains("mirroring 3 topics") && started.contains("not copied: topic _confluent-metrics"),
+        "{started}"
+    );
+    assert_eq!(
+        alter_code(&mut mirror.connect(), "orders", &[("retention.ms", "5")]),
+        ErrorCode::PolicyViolation.code()
+    );
+    succeeds(here, "status --wait");
+
+    find_coordinator(there, 0, "monitor");
+    there.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(joining("monitor", "member", "orders")));
+    delete(there, "gone");
+    fails(here, "promote --all --timeout 12", "group monitor still has consumers at the source");
+    assert!(succeeds(here, "alter old --group billing").contains("groups: 'billing'"));
+    let promoted = succeeds(here, "promote --all");
+    for said in [
+        "promoted 3 topics",
+        "\"monitor\" matches no --group pattern",
+        "topic gone was deleted at the source",
+    ] {
+        assert!(promoted.contains(said), "{promoted}");
+    }
+    assert_eq!(committed(here, "billing"), [1]);
+    fails(here, "verify gone", "the topic does not exist at the source");
+}
+
+#[test]
+fn verify_outlasts_a_quota_and_reports_what_is_missing() {
+    let _machine = lock::machine_shared();
+    let source = Broker::start("verify-source");
+    let there = &mut source.connect();
+    create(there, "history", 1, &[("retention.ms", "60000"), ("segment.ms", "1000")]);
+    create(there, "large", 1, &[]);
+    let mut builder = BatchBuilder::new();
+    builder.push(now_ms() - 3_600_000, None, Some(b"old"));
+    there.produce("history", 0, builder.build().unwrap()).expect("a response");
+    produce(there, "history", 0, &["new"]);
+    (0..6).for_each(|_| produce(there, "large", 0, &[&"x".repeat(600_000)]));
+    let mirror = mirror_of(
+        "verify-mirror",
+        &source.address(),
+        options().kafka("log.retention.check.interval.ms", "100"),
+    );
+    let (here, local) = (&mirror.address(), &mut mirror.connect());
+    succeeds(here, "start old --topic .*");
+    succeeds(here, "status --wait");
+    limit_fetches(there, ("client-id", "chronik-server"), 250_000.0);
+    assert!(
+        succeeds(here, "verify --all").ends_with("no difference in 8 records\n"),
+        "a mirror applies no retention"
+    );
+
+    succeeds(here, "pause history");
+    produce(there, "history", 0, &["while paused"]);
+    fails(here, "verify history", "the mirror is paused and lacks the last 1 offsets");
+    succeeds(here, "promote history");
+    alter(local, "history", &[("retention.ms", "600000")]);
+    eventually("retention applies", TIMEOUT, || list_offset(local, "history", 0, -2).1 > 0);
+    fails(here, "verify history", "the record at offset 0 was deleted here");
+}
+
+#[test]
+fn check_names_an_unreadable_group_and_acls_that_would_not_be_enforced() {
+    let _machine = lock::machine_shared();
+    let tables = "[authorization]\nallow_everyone_if_no_acl_found = true\n".to_owned();
+    let source = Broker::start_with("hidden-source", Options { tables, ..options() });
+    create(&mut source.connect(), "t", 1, &[]);
+    for arguments in [
+        "group reset theirs --topic t --to 0",
+        "acl add --allow-principal User:other --operation Read --group theirs",
+    ] {
+        assert_eq!(server(&source.address(), arguments).0, 0);
+    }
+    let mirror = mirror_of("hidden-mirror", &source.address(), options());
+    let here = &mirror.address();
+    fails(here, "check old", "group theirs: the source's ACLs do not allow DESCRIBE");
+    fails(here, "start old --topic t --acls", "add [authorization] to the node files");
+    succeeds(here, "start old --topic t");
+    fails(here, "alter old --group .*", "nothing was changed: group theirs");
+    fails(here, "alter olt --rate 0", "nothing is mirrored from a source named olt");
+}
