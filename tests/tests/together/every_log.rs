@@ -3,8 +3,9 @@
 //!
 //! The partition logs are written once. The test then starts one reader for each client and isolation level.
 //! Each reader consumes all the partitions and prints `topic offset key value` lines. A client that knows its
-//! position also prints `@topic position`. When the readers have caught up, the open transactions are committed and each partition gets one more record. That last step
-//! exposes any reader that stalled, rewound or overshot at the end of a partition.
+//! position also prints `@topic position`. When the readers have caught up, the open transactions are committed
+//! and each partition gets one more record. That last step exposes any reader that stalled, rewound or overshot
+//! at the end of a partition.
 
 use chronik_net::codec::{ApiKey, ErrorCode};
 use chronik_tests::broker::Broker;
@@ -12,7 +13,7 @@ use chronik_tests::cluster::{Cluster, FORM_TIMEOUT};
 use chronik_tests::process::{Process, eventually, soon};
 use chronik_tests::program::{go, java, node, python};
 use chronik_tests::records::now_ms;
-use chronik_tests::store::{TIERED, wait_until_remote};
+use chronik_tests::store::{TIERED, objects_below, wait_until_remote};
 use chronik_tests::toolchain::Toolchain;
 use chronik_tests::topics::{alter, create, create_replicated, text, try_delete_records};
 use chronik_tests::transactions::{TRANSACTION, UNCOMMITTED, end_offset, find_coordinator};
@@ -27,7 +28,7 @@ use kafka_protocol::messages::{
 };
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -119,8 +120,9 @@ const LOGS: &[(&str, &[Step])] = &[
     ]),
 ];
 
-/// The topics that come from another cluster. Each ends in a gap, where that cluster has markers and aborted records.
-const MOVED: [&str; 3] = ["restored", "mirrored", "mirrored-tiered"];
+/// The topics that come from another cluster. All but the first end in a gap, where that cluster has markers and
+/// aborted records.
+const MOVED: [&str; 4] = ["restored-tiered", "restored-compacted", "mirrored", "mirrored-tiered"];
 const MOVED_STEPS: &[Step] = &[
     Transactional(0, "a b"),
     Commit(0),
@@ -227,22 +229,27 @@ impl Log {
     }
 
     /// Writes logs to another cluster, and restores or mirrors them. `cluster` must be empty.
-    fn moved(source: &Broker, cluster: &mut Cluster, url: &str) -> [Self; 3] {
+    fn moved(source: &Broker, cluster: &mut Cluster, url: &str) -> [Self; 4] {
         let there = &mut Nodes(vec![source.connect()]);
+        let compacted = Self::write(there, MOVED[1], &[&[Roll], MOVED_STEPS].concat());
+        eventually("the compacted topic is backed up", FORM_TIMEOUT, || {
+            objects_below(Path::new(url)).iter().any(|(_, key)| key.next.0 >= compacted.end)
+        });
         let restored = Self::write(there, MOVED[0], MOVED_STEPS);
         alter(&mut there.0[0], MOVED[0], &TIERED);
         wait_until_remote(&mut there.0[0], MOVED[0], 0);
         cluster.command(&format!("cluster restore --from {url}"));
-        let [mirrored, tiered] = [MOVED[1], MOVED[2]].map(|topic| Self::write(there, topic, MOVED_STEPS));
+        let [mirrored, tiered] = [MOVED[2], MOVED[3]].map(|topic| Self::write(there, topic, MOVED_STEPS));
         cluster.command("mirror start old --topic mirrored.*");
         cluster.command("mirror promote --all");
-        let leader = cluster.leader(MOVED[2], 0);
-        alter(&mut cluster.connect(leader), MOVED[2], &TIERED);
-        wait_until_remote(&mut cluster.connect(leader), MOVED[2], 0);
-        [restored, mirrored, tiered].map(|mut log| {
+        let leader = cluster.leader(MOVED[3], 0);
+        alter(&mut cluster.connect(leader), MOVED[3], &TIERED);
+        wait_until_remote(&mut cluster.connect(leader), MOVED[3], 0);
+        let mut logs = [restored, compacted, mirrored, tiered];
+        for log in &mut logs[1..] {
             log.records.retain(|record| record.outcome == Outcome::Committed);
-            log
-        })
+        }
+        logs
     }
 
     fn apply(&mut self, nodes: &mut Nodes, step: Step) {
