@@ -21,7 +21,12 @@ const OF_JAVA: [&str; 6] = [
 ];
 
 /// Prefixes of properties that Kafka 4 does not know, but that have an effect in older versions or in an image.
-const FORMER: [(&str, &str); 7] = [
+const FORMER: [(&str, &str); 9] = [
+    (
+        "certificate.password",
+        "set ssl.keystore.location, ssl.truststore.location and their passwords under [kafka]",
+    ),
+    ("delegation.token.master.key", "write the secret to a file, and set [users] token_secret to its path"),
     ("quota.consumer.default", "set a default client quota with kafka-configs.sh"),
     ("quota.producer.default", "set a default client quota with kafka-configs.sh"),
     (

@@ -77,7 +77,17 @@ impl Inputs {
                             a Compose file or a JAAS file"
                     .to_owned());
             }
-            self.add_server(name, host_name, properties, false);
+            // A password that was wrapped onto a line of its own reads as a name, and must not be shown.
+            let is_name = |name: &str| {
+                ["listeners", "port"].contains(&name)
+                    || (name.contains('.')
+                        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)))
+            };
+            let named = |(name, value): (String, String)| match is_name(&name) {
+                true => (name, value),
+                false => ("(a line that begins with no config name)".to_owned(), String::new()),
+            };
+            self.add_server(name, host_name, properties.into_iter().map(named).collect(), false);
         }
         Ok(())
     }
@@ -131,7 +141,11 @@ impl Inputs {
                     .or_else(|| variables.get(&name).cloned());
                 environment.extend(value.map(|value| (name, value)));
             }
-            let properties = container_properties(&environment, read);
+            let mut properties = container_properties(&environment, read);
+            let command = ["entrypoint", "command"].into_iter().filter_map(|key| service.get(key));
+            let words: Vec<String> =
+                command.flat_map(|words| one_or_many(words)).filter_map(scalar).collect();
+            properties.extend(overrides(&interpolate(&words.join(" "), &variables)));
             // Containers that only run Kafka's tools conventionally set these variables to "ignored".
             if OF_BROKERS.iter().any(|name| properties.get(*name).is_some_and(|value| value != "ignored")) {
                 let host_name = service.get("hostname").and_then(|host| scalar(host)).unwrap_or(name.clone());
@@ -173,6 +187,14 @@ fn assignments(yaml: &Yaml) -> Vec<(String, Option<String>)> {
         Some(list) => list.iter().filter_map(scalar).map(split).collect(),
         None => entries(yaml, 0).into_iter().map(|(name, value)| (name, scalar(value))).collect(),
     }
+}
+
+/// Returns the properties that a command line sets with `--override NAME=VALUE`.
+fn overrides(command: &str) -> impl Iterator<Item = (String, String)> {
+    command.split("--override").skip(1).filter_map(|rest| {
+        let word = rest.trim_start_matches([' ', '=']).split_whitespace().next()?.replace(['"', '\''], "");
+        word.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
+    })
 }
 
 /// Replaces Compose's `$NAME`, `${NAME}` and `${NAME:-DEFAULT}`. An unknown variable stays as a placeholder.

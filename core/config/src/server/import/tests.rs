@@ -196,6 +196,7 @@ services:
       KAFKA_ADVERTISED_LISTENERS: IN://one:19092,OUT_SIDE://${HOST_IP:-127.0.0.1}:9092
   two:
     env_file: .two
+    command: [start, --override, broker.rack=z, '--override auto.create.topics.enable=false']
     environment:
       - KAFKA_CFG_NUM_PARTITIONS=$PARTITIONS
 ";
@@ -204,6 +205,10 @@ services:
     assert!(cluster.nodes.values().all(|node| node.unsupported.is_empty()), "{:?}", cluster.nodes);
     assert_eq!(addresses(&configs[0], "OUT_SIDE"), "0.0.0.0:9092 127.0.0.1:9092");
     assert_eq!(addresses(&configs[1], "IN"), "0.0.0.0:19092 two:19092");
+    assert_eq!(
+        (configs[1].rack.as_deref(), &*configs[1].kafka["auto.create.topics.enable"]),
+        (Some("z"), "false")
+    );
     assert_eq!((configs[1].peers.len(), &*configs[1].kafka["num.partitions"]), (2, "7"));
     assert!(
         cluster.users.contains("name=\"app\"")
@@ -229,4 +234,10 @@ fn a_node_says_that_it_ignores_the_variables_of_a_kafka_image() {
     assert!(
         matches!(&warnings[..], [one] if one.contains("variables KAFKA_ADVERTISED_LISTENERS are") && one.contains("config import"))
     );
+}
+
+#[test]
+fn a_password_on_a_line_of_its_own_is_not_shown() {
+    let import = import("broker.id=1\nssl.keystore.password=\nhunter2\n", "h").unwrap();
+    assert!(!format!("{import:?}").contains("hunter2") && import.without_effect.len() == 1, "{import:?}");
 }
