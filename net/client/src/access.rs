@@ -115,6 +115,11 @@ impl Access {
         self.tokens.as_ref().map_or_else(|| Ok(self.login()), |tokens| tokens.login().map(Some))
     }
 
+    /// Makes the next session request a new token from the identity provider, if there is one.
+    pub(crate) fn discard_token(&self) {
+        self.tokens.iter().for_each(|tokens| tokens.discard());
+    }
+
     /// Returns the SASL credentials, if any. A token that comes from an identity provider is left empty.
     pub fn login(&self) -> Option<ClientLogin> {
         let login = self.security.login.clone()?;

@@ -95,7 +95,7 @@ impl Connection {
 
     fn log_in(&mut self) -> io::Result<()> {
         let Some(credentials) = self.access.current_login().map_err(io::Error::other)? else { return Ok(()) };
-        let lifetime = login::log_in(self, &credentials)?;
+        let lifetime = login::log_in(self, &credentials).inspect_err(|_| self.access.discard_token())?;
         self.renew_at =
             lifetime.and_then(|lifetime| Instant::now().checked_add(login::renew_after(lifetime)));
         Ok(())

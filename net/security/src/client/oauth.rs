@@ -36,6 +36,7 @@ pub struct TokenSource {
     url: Uri,
     authorization: String,
     scope: Option<String>,
+    audience: Option<String>,
     /// CAs that are trusted besides the system's.
     trusted: Option<PemSource>,
     /// SASL extensions (KIP-342), in the form in which they follow the token.
@@ -107,6 +108,7 @@ impl TokenSource {
             url,
             authorization: format!("Basic {}", STANDARD.encode(credentials)),
             scope: find(&["sasl.oauthbearer.scope"], &["scope", "oauth.scope"]),
+            audience: find(&[], &["oauth.audience"]),
             trusted,
             extensions: of_module.chain(listed).map(|pair| format!("\x01{pair}")).collect(),
             state: Mutex::default(),
@@ -143,6 +145,14 @@ impl TokenSource {
         }
     }
 
+    /// Drops the token, because a broker has rejected it.
+    pub fn discard(&self) {
+        let state = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, requested_at, _)) = state.token.take() {
+            state.failure = Some(("the broker has rejected its token".to_owned(), requested_at));
+        }
+    }
+
     fn trusted_certificates(&self) -> Result<Vec<ureq::tls::Certificate<'static>>, String> {
         let own = match &self.trusted {
             Some(PemSource::File(path)) => {
@@ -161,9 +171,9 @@ impl TokenSource {
         let request = request.config().http_status_as_error(false).build();
         let request =
             request.header("Authorization", &self.authorization).header("Accept", "application/json");
-        let form = [("grant_type", "client_credentials")]
-            .into_iter()
-            .chain(self.scope.as_deref().map(|scope| ("scope", scope)));
+        let optional = [("scope", &self.scope), ("audience", &self.audience)];
+        let optional = optional.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        let form = [("grant_type", "client_credentials")].into_iter().chain(optional);
         let mut response = request.send_form(form).map_err(|error| error.to_string())?;
         let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
         let json: serde_json::Value =
@@ -261,6 +271,7 @@ mod tests {
                 (200, r#"{"access_token":"first","expires_in":100}"#),
                 (503, ""),
                 (200, r#"{"access_token":"second","expires_in":"100"}"#),
+                (200, r#"{"access_token":"third","expires_in":100}"#),
                 (401, r#"{"error":"invalid_client","error_description":"hunter2"}"#),
             ],
         );
@@ -268,6 +279,9 @@ mod tests {
             let_pass(&source, seconds);
             assert_eq!(token(&source).unwrap(), expected);
         }
+        let_pass(&source, 2);
+        source.discard();
+        assert_eq!(token(&source).unwrap(), "third");
         let_pass(&source, 100);
         let error = token(&source).unwrap_err();
         assert!(error.ends_with("401 Unauthorized (invalid_client)"), "{error}");
