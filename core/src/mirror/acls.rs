@@ -115,9 +115,15 @@ fn wanted(
     let kept = copied
         .iter()
         .filter(|binding| here.contains(binding) && (covers_promoted(binding) || is_of_moved(binding)));
-    let followed = at_source.iter().filter(|binding| {
-        here.contains(binding)
-            || !(covers_promoted(binding) || (binding.permission == Permission::Deny && is_of_moved(binding)))
+    // A new ALLOW rule with a pattern may be meant for a topic that is still to be moved.
+    let followed = at_source.iter().filter(|binding| match binding.permission {
+        _ if here.contains(binding) => true,
+        Permission::Allow => {
+            !(binding.pattern == PatternType::Literal
+                && binding.name != EVERY_NAME
+                && covers_promoted(binding))
+        }
+        _ => !covers_promoted(binding) && !is_of_moved(binding),
     });
     kept.chain(followed).cloned().collect()
 }
@@ -153,7 +159,7 @@ mod tests {
         let copied = rules(&format!("{moved} +shop:topic:later +other:topic:later +other:group:h"));
         let mut here = AclSet::default();
         copied.iter().for_each(|binding| _ = here.insert(binding.clone()));
-        let followed = "+new:topic:later -other:group:h +shop:group:second";
+        let followed = "+new:topic:later -other:group:h +shop:group:second +new:topic:o. +new:topic:*";
         let at_source = rules(&format!("{followed} -shop:topic:orders -shop:group:g +new:topic:orders"));
         assert_eq!(
             wanted(&at_source, &copied, &here, &["orders"].into()),

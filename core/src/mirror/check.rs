@@ -186,16 +186,29 @@ fn add_hidden_topics(
     report
         .left_out
         .extend(foreign.map(|name| format!("topic {name} (it holds the state of the source's brokers)")));
-    let probed = client.list(Some(&BTreeSet::from([ABSENT_TOPIC, CONSUMER_OFFSETS])))?;
+    report.left_out.extend(hidden(client, link)?);
+    Ok(())
+}
+
+/// Returns what the source may be hiding from the mirror's user.
+pub(super) fn hidden(client: &mut SourceClient, link: &Link) -> Result<Vec<String>, String> {
+    let (probed, mut hidden) =
+        (client.list(Some(&BTreeSet::from([ABSENT_TOPIC, CONSUMER_OFFSETS])))?, Vec::new());
     let is_hidden = |name| matches!(probed.topics.get(name), Some(Err(ErrorCode::TopicAuthorizationFailed)));
     if is_hidden(ABSENT_TOPIC) && !link.topics.is_empty() {
-        report.left_out.push("any topic on which the source's ACLs do not allow DESCRIBE".to_owned());
+        hidden.push("any topic on which the source's ACLs do not allow DESCRIBE".to_owned());
     }
-    if is_hidden(CONSUMER_OFFSETS) && !link.groups.is_empty() {
+    if link.groups.is_empty() {
+        return Ok(hidden);
+    }
+    if is_hidden(CONSUMER_OFFSETS) {
         let why = format!("to notice that, the mirror needs DESCRIBE on {CONSUMER_OFFSETS}");
-        report.left_out.push(format!("any group whose coordinator is offline during the promotion ({why})"));
+        hidden.push(format!("any group whose coordinator is offline during the promotion ({why})"));
     }
-    Ok(())
+    if acls::read(client).is_err_and(|why| why == acls::MAY_NOT_DESCRIBE) {
+        hidden.push(format!("any group that the source hides, because {}", acls::MAY_NOT_DESCRIBE));
+    }
+    Ok(hidden)
 }
 
 fn add_groups(client: &mut SourceClient, link: &Link, report: &mut CheckReport) -> Result<(), String> {
@@ -225,15 +238,10 @@ fn add_acls(client: &mut SourceClient, link: &Link, snapshot: &Snapshot, report:
             report.acls = acls.bindings.len();
             report.left_out.extend(acls.left_out);
         }
-        Err(why) => {
-            if why == acls::MAY_NOT_DESCRIBE && !link.groups.is_empty() {
-                report.left_out.push(format!("any group that the source hides, because {why}"));
-            }
-            match link.copies_acls {
-                true => report.problems.push(format!("ACLs: {why}")),
-                false => report.left_out.push(format!("ACLs ({why})")),
-            }
-        }
+        Err(why) => match link.copies_acls {
+            true => report.problems.push(format!("ACLs: {why}")),
+            false => report.left_out.push(format!("ACLs ({why})")),
+        },
     }
     let authorizes =
         snapshot.layers.fixed.get("authorizer.class.name").is_some_and(|class| !class.is_empty());
@@ -244,7 +252,8 @@ fn add_acls(client: &mut SourceClient, link: &Link, snapshot: &Snapshot, report:
 }
 
 fn add_users_and_quotas(client: &mut SourceClient, report: &mut CheckReport) {
-    let request = DescribeUserScramCredentialsRequest::default().with_users(None);
+    // Kafka never responds if it denies a request whose list is null.
+    let request = DescribeUserScramCredentialsRequest::default().with_users(Some(Vec::new()));
     match client
         .ask_any::<_, DescribeUserScramCredentialsResponse>(ApiKey::DescribeUserScramCredentials, &request)
     {

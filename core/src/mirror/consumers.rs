@@ -8,9 +8,9 @@ use chronik_net_client::brokers::Brokers;
 use chronik_net_client::coordinator::Coordinator;
 use serde::{Deserialize, Serialize};
 
-use super::Source;
 use super::groups::{self, GroupList, SourceGroup};
 use super::source::SourceClient;
+use super::{Source, check};
 use crate::metadata::mirror::compile;
 
 /// The groups that use the topics.
@@ -20,8 +20,21 @@ pub(crate) struct Consumers {
     pub(crate) running: BTreeSet<String>,
     /// A hash of each selected group's offsets in the topics. It reveals consumers that commit without joining.
     pub(crate) offsets: BTreeMap<String, u64>,
-    /// The groups that have offsets in the topics, but match no pattern.
+    /// The groups that use the topics, but match no pattern.
     pub(crate) unselected: BTreeSet<String>,
+    /// The selected groups that also have offsets in another mirror topic, each with one such topic.
+    pub(crate) split: BTreeMap<String, String>,
+    /// What the source may be hiding from the mirror.
+    pub(crate) hidden: Vec<String>,
+}
+
+/// How one group uses the topics.
+#[derive(Default)]
+struct Usage {
+    is_running: bool,
+    /// The topic, partition and offset of each commit in the topics.
+    offsets: BTreeSet<(String, i32, i64)>,
+    other_topics: BTreeSet<String>,
 }
 
 pub(super) fn run(
@@ -39,45 +52,57 @@ pub(super) fn run(
         listed if link.groups.is_empty() => listed.map(|list| list.groups).unwrap_or_default(),
         Ok(GroupList { gap: Some(why), .. }) | Err(why) => return Err(why),
     };
+    if lists_unselected {
+        found.hidden = check::hidden(client, link).unwrap_or_default();
+    }
+    let is_mirror =
+        |topic: &String| snapshot.topic(topic).is_some_and(|view| snapshot.mirrors.is_mirror(&view.id));
     for group in groups {
         if !patterns.is_match(&group.id) {
-            let has_offsets =
-                lists_unselected && offsets_hash(client, &group, topics).is_ok_and(|hash| hash.is_some());
-            found.unselected.extend(has_offsets.then_some(group.id));
+            let is_user = lists_unselected
+                && usage(client, brokers, &group, topics)
+                    .is_ok_and(|usage| usage.is_running || !usage.offsets.is_empty());
+            found.unselected.extend(is_user.then_some(group.id));
             continue;
         }
-        let failed = |why: String| format!("group {}: {why}", group.id);
-        let hash = offsets_hash(client, &group, topics).map_err(failed)?;
-        if !group.is_empty {
-            let described =
-                Coordinator::new(&group.id).describe(brokers).map_err(|error| failed(error.to_string()))?;
-            let readers = described.readers();
-            // During a rebalance, the members have no assignment.
-            let may_read = readers.is_empty() && described.is_active() && hash.is_some();
-            if may_read || readers.keys().any(|(topic, _)| topics.contains(topic)) {
-                found.running.insert(group.id.clone());
-            }
+        let Usage { is_running, offsets, other_topics } =
+            usage(client, brokers, &group, topics).map_err(|why| format!("group {}: {why}", group.id))?;
+        found.running.extend(is_running.then(|| group.id.clone()));
+        if !offsets.is_empty() {
+            found
+                .split
+                .extend(other_topics.into_iter().find(is_mirror).map(|topic| (group.id.clone(), topic)));
+            let mut hasher = DefaultHasher::new();
+            offsets.hash(&mut hasher);
+            found.offsets.insert(group.id, hasher.finish());
         }
-        found.offsets.extend(hash.map(|hash| (group.id, hash)));
     }
     Ok(found)
 }
 
-/// Returns a hash of a group's offsets in the topics, if it has any.
-fn offsets_hash(
+fn usage(
     client: &mut SourceClient,
+    brokers: &mut Brokers,
     group: &SourceGroup,
     topics: &BTreeSet<String>,
-) -> Result<Option<u64>, String> {
-    if group.is_share_group {
-        return Ok(None);
+) -> Result<Usage, String> {
+    let mut usage = Usage::default();
+    let committed = if group.is_share_group { Vec::new() } else { groups::committed(client, group)?.topics };
+    for topic in committed {
+        let name = topic.name.to_string();
+        for row in topic.partitions.iter().filter(|row| row.committed_offset >= 0) {
+            match topics.contains(&name) {
+                true => usage.offsets.insert((name.clone(), row.partition_index, row.committed_offset)),
+                false => usage.other_topics.insert(name.clone()),
+            };
+        }
     }
-    let (response, mut offsets) = (groups::committed(client, group)?, BTreeSet::new());
-    for topic in response.topics.iter().filter(|topic| topics.contains(topic.name.as_str())) {
-        let rows = topic.partitions.iter().filter(|row| row.committed_offset >= 0);
-        offsets.extend(rows.map(|row| (topic.name.as_str(), row.partition_index, row.committed_offset)));
+    if !group.is_empty {
+        let described = Coordinator::new(&group.id).describe(brokers).map_err(|error| error.to_string())?;
+        let readers = described.readers();
+        // During a rebalance, the members have no assignment.
+        let may_read = readers.is_empty() && described.is_active() && !usage.offsets.is_empty();
+        usage.is_running = may_read || readers.keys().any(|(topic, _)| topics.contains(topic));
     }
-    let mut hasher = DefaultHasher::new();
-    offsets.hash(&mut hasher);
-    Ok((!offsets.is_empty()).then(|| hasher.finish()))
+    Ok(usage)
 }

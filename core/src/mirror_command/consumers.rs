@@ -16,8 +16,10 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct ConsumerWatch {
     sources: BTreeMap<String, SourceWatch>,
-    /// The groups that have offsets in the topics, but match no pattern.
+    /// See [`Consumers`].
     pub(super) unselected: BTreeSet<String>,
+    pub(super) split: BTreeMap<String, String>,
+    pub(super) hidden: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -56,6 +58,8 @@ impl ConsumerWatch {
                 watch.obstacle = match cluster.run_job(node, source, work) {
                     Ok(JobState::Consumers(mut found)) => {
                         self.unselected.append(&mut found.unselected);
+                        self.split.append(&mut found.split);
+                        self.hidden.extend(found.hidden.drain(..));
                         watch.topics = topics;
                         watch.update(found, polled_at)
                     }

@@ -32,6 +32,9 @@ type Selected<'a> = BTreeMap<&'a str, &'a TopicStatus>;
 
 fn mirrors<'a>(view: &'a View, topics: &Topics) -> Result<Selected<'a>, Failure> {
     let mut selected = view.select(&topics.topics)?;
+    if view.links.is_empty() {
+        return Err(Failure::Refused("this cluster mirrors nothing; check --bootstrap".to_owned()));
+    }
     selected.retain(|_, topic| topic.mirror.phase != Phase::Promoted);
     Ok(selected)
 }
@@ -240,6 +243,14 @@ fn open(
     text.extend(deleted.iter().map(|name| {
         format!("topic {name} was deleted at the source, and keeps the records that were copied\n")
     }));
+    let mut warnings = status::losses(view, selected);
+    warnings.extend(consumers.iter().flat_map(|consumers| &consumers.split).map(|(group, topic)| {
+        format!("group {group:?} also reads topic {topic}: promote that too before the group runs here")
+    }));
+    let hidden = consumers.iter().filter(|_| is_all).flat_map(|consumers| &consumers.hidden);
+    warnings.extend(hidden.map(|what| format!("not copied: {what}")));
+    text.extend(view.links.keys().filter_map(|source| status::acls_line(view, source)));
+    text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
     let topic = |(name, topic): (&&str, &&TopicStatus)| json!({ "topic": name, "ends": ends(topic), "missing": status::lag(topic), "lag_seconds": seconds(topic) });
     Ok(Outcome::done(
         text,
@@ -248,6 +259,7 @@ fn open(
             "groups_not_copied": left_out,
             "groups_not_selected": unselected,
             "deleted_at_source": deleted,
+        "warnings": warnings,
         }),
     ))
 }

@@ -206,7 +206,7 @@ fn groups_line(view: &View, source: &str) -> Option<String> {
         .then(|| format!("source {source}: copying the offsets of {}{others}\n", counted(copied, "group")))
 }
 
-fn acls_line(view: &View, source: &str) -> Option<String> {
+pub(super) fn acls_line(view: &View, source: &str) -> Option<String> {
     let count = view.reports(source).map(|(_, report)| report.acl_changes_ignored).max()?;
     (count > 0 && view.links[source].copies_acls).then(|| {
         format!(
@@ -245,6 +245,15 @@ fn warnings(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
                 report.skipped.iter().map(|(topic, why)| format!("topic {topic} cannot be mirrored: {why}")),
             );
         }
+    }
+    warnings.extend(losses(view, topics));
+    warnings
+}
+
+/// Returns warnings about records that the topics may lack.
+pub(super) fn losses(view: &View, topics: &BTreeMap<&str, &TopicStatus>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for source in view.links.keys() {
         let lost: u64 = view.reports(source).map(|(_, report)| report.lost_offsets).sum();
         warnings.extend(
             (lost > 0).then(|| {

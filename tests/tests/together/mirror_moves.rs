@@ -100,17 +100,23 @@ fn a_promotion_waits_for_consumers_but_not_for_a_deleted_topic_or_a_deselected_g
     find_coordinator(there, 0, "monitor");
     there.ask_modern(&ModernRequest::ConsumerGroupHeartbeat(joining("monitor", "member", "orders")));
     delete(there, "gone");
+    assert_eq!(
+        server(&source.address(), "group reset billing --topic _confluent-ksql-app_command_topic --to 1").0,
+        0
+    );
+    let first = succeeds(here, "promote _confluent-ksql-app_command_topic");
+    assert!(first.contains("\"billing\" also reads topic orders"), "{first}");
     fails(here, "promote --all --timeout 12", "group monitor still has consumers at the source");
     assert!(succeeds(here, "alter old --group billing").contains("groups: 'billing'"));
     let promoted = succeeds(here, "promote --all");
     for said in [
-        "promoted 3 topics",
+        "promoted 2 topics",
         "\"monitor\" matches no --group pattern",
         "topic gone was deleted at the source",
     ] {
         assert!(promoted.contains(said), "{promoted}");
     }
-    assert_eq!(committed(here, "billing"), [1]);
+    assert_eq!(committed(here, "billing"), [1, 1]);
     fails(here, "verify gone", "the topic does not exist at the source");
 }
 
