@@ -251,7 +251,7 @@ fn write_configs(directory: &Path, node: usize, ports: &[(u16, u16)], further: &
         // a third port of each node.
         let value =
             value.replace("{port}", &port.to_string()).replace("{controller}", &controller.to_string());
-        let value = if value.contains("{own}") { value.replace("{own}", &*own) } else { value };
+        let value = if value.contains("{own}") { value.replace("{own}", &own) } else { value };
         text.push_str(&format!("{name}={value}\n"));
     }
     std::fs::write(directory.join("log4j2.properties"), LOG_CONFIG).expect("the log config can be written");

@@ -157,7 +157,9 @@ impl Rig {
                 Request::Produce(slice) => Reply::Produce(
                     slice.items.iter().map(|_| ProduceOutcome::refused(ErrorCode::None)).collect(),
                 ),
-                Request::Fetch(slice) => Reply::Fetch(slice.items.iter().map(found).collect()),
+                Request::Fetch(slice) | Request::FetchFrom { slice, .. } => {
+                    Reply::Fetch(slice.items.iter().map(found).collect())
+                }
                 Request::Controller { request, .. } => match *request {
                     ControllerRequest::AutoCreate(_) => {
                         Reply::Controller(Box::new(ControllerReply::AutoCreate(Vec::new())))

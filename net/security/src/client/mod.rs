@@ -156,11 +156,14 @@ pub fn all_properties(text: &str) -> Result<Vec<(String, String)>, PropertiesErr
     Ok(properties::read(text)?.into_iter().map(|one| (one.key, one.value.trim().to_owned())).collect())
 }
 
+/// The names and values of a login module's options.
+type ModuleOptions = Vec<(String, String)>;
+
 /// Parses a broker's JAAS login module. Returns its class without the package, and its options.
 ///
 /// # Errors
 /// A description of the problem that does not quote the text.
-pub fn login_module(text: &str) -> Result<(String, Vec<(String, String)>), &'static str> {
+pub fn login_module(text: &str) -> Result<(String, ModuleOptions), &'static str> {
     jaas::parse(text).map(|module| (module.class, module.options))
 }
 
