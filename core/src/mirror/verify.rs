@@ -31,7 +31,7 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(15);
 const EMPTY_TIME: Duration = Duration::from_secs(30);
 const THROTTLED_TIME: Duration = Duration::from_secs(300);
 
-/// Reports the offset that the comparison has reached. Fails if nobody waits for the result.
+/// Reports the offset that the comparison has reached. Fails if no caller waits for the result.
 type Advance<'a> = &'a dyn Fn(i64) -> Result<(), String>;
 
 pub(super) fn run(source: &Source, names: &BTreeSet<String>, job: &Job) -> Result<Vec<Comparison>, String> {
