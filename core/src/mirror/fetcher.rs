@@ -19,15 +19,15 @@ use bytes::BytesMut;
 use chronik_net::codec::{ErrorCode, FetchPartitionResponse};
 use chronik_net_client::error::said;
 use chronik_wal::batch::mirrored::Cursor;
-use chronik_wal::types::{KafkaOffset, RaftGroupId, ShardId, Term};
+use chronik_wal::types::{KafkaOffset, RaftGroupId, Term};
 
+use super::appends::{AppendResult, Appends};
 use super::assigner::Target;
-use super::local::{Pending, TIMEOUT_MS};
 use super::resume::{LookBack, Search};
 use super::source::{Bound, SourceClient, Wanted, fetched};
 use super::status::Progress;
 use super::{Source, TICK, lock};
-use crate::shard::message::{Acks, HeaderTrust, MirrorQuery, ProduceItem, ProduceSlice, Reply, Request};
+use crate::shard::message::MirrorQuery;
 
 /// Time for which the source may hold a fetch that finds no records.
 const MAX_WAIT_MS: i32 = 400;
@@ -57,12 +57,6 @@ struct Partition {
     served: u64,
 }
 
-/// The batches that one shard is committing: the partition of each, and the offset after it.
-struct Append {
-    items: Vec<(RaftGroupId, KafkaOffset)>,
-    reply: Pending,
-}
-
 struct Fetcher<'a> {
     source: &'a Source,
     address: &'a str,
@@ -70,7 +64,7 @@ struct Fetcher<'a> {
     partitions: BTreeMap<RaftGroupId, Partition>,
     /// The partitions that are being opened.
     look_backs: BTreeMap<RaftGroupId, LookBack>,
-    appends: Vec<Append>,
+    appends: Appends,
     fetch_count: u64,
 }
 
@@ -82,7 +76,7 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Tar
         client,
         partitions: BTreeMap::new(),
         look_backs: BTreeMap::new(),
-        appends: Vec::new(),
+        appends: Appends::default(),
         fetch_count: 0,
     };
     let mut trimmed_at = Instant::now();
@@ -98,13 +92,13 @@ pub(super) fn run(source: &Source, address: &str, assignments: &Receiver<Vec<Tar
             trimmed_at = Instant::now();
         }
     }
-    fetcher.settle();
+    fetcher.wait_for_all_appends();
     source.local.budget.fetchers.fetch_sub(1, Ordering::Relaxed);
 }
 
 impl Fetcher<'_> {
     fn adopt(&mut self, targets: Vec<Target>) {
-        self.settle();
+        self.wait_for_appends();
         let mut before = std::mem::take(&mut self.partitions);
         for target in targets {
             let (group, source_start) = (target.group, KafkaOffset(target.start()));
@@ -121,12 +115,16 @@ impl Fetcher<'_> {
         self.open();
         self.look_back();
         let (max_bytes, pause) = self.allowance();
-        let is_ready =
-            |partition: &Partition| partition.open.is_some() && partition.retry_at <= Instant::now();
+        let delayed = self.appends.delayed();
+        let is_ready = |partition: &Partition| {
+            partition.open.is_some()
+                && partition.retry_at <= Instant::now()
+                && !delayed.contains(&partition.target.group)
+        };
         let mut ready: Vec<&Partition> =
             self.partitions.values().filter(|partition| is_ready(partition)).collect();
         if ready.is_empty() || !pause.is_zero() {
-            self.settle();
+            self.wait_for_appends();
             return std::thread::sleep(if pause.is_zero() { TICK / 4 } else { pause.min(TICK) });
         }
         ready.sort_by_key(|partition| partition.served);
@@ -140,14 +138,14 @@ impl Fetcher<'_> {
                 let converted = converted.collect();
                 self.charge(rows.values().map(FetchPartitionResponse::record_bytes).sum());
                 drop(rows);
-                self.settle();
+                self.wait_for_appends();
                 self.append(converted);
                 if self.fetch_offsets(&groups) == before {
                     std::thread::sleep(IDLE_FETCH_EVERY.saturating_sub(at.elapsed()));
                 }
             }
             Err(error) => {
-                self.settle();
+                self.wait_for_appends();
                 // The broker may come back with other records, so each last batch is compared again.
                 groups.iter().for_each(|group| self.close(*group, Some(error.clone()), RETRY_PAUSE));
                 self.source.wants_metadata.store(true, Ordering::Relaxed);
@@ -290,9 +288,9 @@ impl Fetcher<'_> {
         };
         if let Err(why) = failure {
             // The batches before the defect are valid, and are committed while the topic still accepts them.
-            self.settle();
+            self.wait_for_appends();
             self.append(vec![(group, std::mem::take(&mut converted))]);
-            self.settle();
+            self.wait_for_all_appends();
             self.partitions[&group].target.fail(self.source, &why);
             self.close(group, Some(why), RETRY_PAUSE);
         }
@@ -380,57 +378,35 @@ impl Fetcher<'_> {
     }
 
     fn append(&mut self, converted: Vec<(RaftGroupId, Vec<BytesMut>)>) {
-        let mut by_shard: BTreeMap<ShardId, (Vec<ProduceItem>, Vec<_>)> = BTreeMap::new();
-        for (group, batches) in converted.into_iter().filter(|(_, batches)| !batches.is_empty()) {
-            let Some((term, _)) = self.partitions[&group].open else { continue };
-            let (items, ends) = by_shard.entry(self.source.local.owner(group)).or_default();
-            for records in batches {
-                ends.push((
-                    group,
-                    chronik_wal::batch::peek(&records).expect("a converted batch").next_offset(),
-                ));
-                items.push(ProduceItem {
-                    group,
-                    records,
-                    header: HeaderTrust::Mirrored(term),
-                    transaction: None,
-                });
-            }
-        }
-        for (shard, (items, ends)) in by_shard {
-            let request = Request::Produce(ProduceSlice { acks: Acks::All, timeout_ms: TIMEOUT_MS, items });
-            self.appends.push(Append { items: ends, reply: self.source.local.send(shard, request) });
-        }
+        let open = converted
+            .into_iter()
+            .filter_map(|(group, batches)| Some((group, self.partitions[&group].open.as_ref()?.0, batches)));
+        self.appends.send(&self.source.local, open);
     }
 
-    /// Waits for the appends in flight.
-    fn settle(&mut self) {
-        for Append { items, reply } in std::mem::take(&mut self.appends) {
-            let outcomes = if let Reply::Produce(outcomes) = reply.wait() { outcomes } else { Vec::new() };
-            let mut results: BTreeMap<RaftGroupId, Result<KafkaOffset, ErrorCode>> = BTreeMap::new();
-            for (place, (group, end)) in items.into_iter().enumerate() {
-                let error =
-                    outcomes.get(place).map_or(ErrorCode::NotLeaderOrFollower, |outcome| outcome.error);
-                if let first @ Ok(_) = results.entry(group).or_insert(Ok(end)) {
-                    *first = if error == ErrorCode::None { Ok(end) } else { Err(error) };
+    fn wait_for_appends(&mut self) {
+        let results = self.appends.wait_briefly(&self.source.local);
+        self.appended(results);
+    }
+
+    fn wait_for_all_appends(&mut self) {
+        let results = self.appends.wait_for_all();
+        self.appended(results);
+    }
+
+    fn appended(&mut self, results: Vec<AppendResult>) {
+        use ErrorCode::{FencedLeaderEpoch, NotLeaderOrFollower, OffsetOutOfRange};
+        for (group, result) in results {
+            match result {
+                Ok(end) => self.report(group, |progress| progress.reached(end.0)),
+                Err(NotLeaderOrFollower | FencedLeaderEpoch | OffsetOutOfRange) => {
+                    self.close(group, None, Duration::ZERO)
                 }
-            }
-            for (group, result) in results {
-                match result {
-                    Ok(end) => self.report(group, |progress| progress.reached(end.0)),
-                    Err(
-                        ErrorCode::NotLeaderOrFollower
-                        | ErrorCode::FencedLeaderEpoch
-                        | ErrorCode::OffsetOutOfRange,
-                    ) => {
-                        self.close(group, None, Duration::ZERO);
-                    }
-                    Err(error) => self.close(
-                        group,
-                        Some(format!("this cluster responds with {}", error.name())),
-                        RETRY_PAUSE,
-                    ),
-                }
+                Err(error) => self.close(
+                    group,
+                    Some(format!("this cluster responds with {}", error.name())),
+                    RETRY_PAUSE,
+                ),
             }
         }
     }

@@ -40,14 +40,18 @@ pub(crate) struct Local {
 pub(super) struct Pending(mpsc::Receiver<Reply>);
 
 impl Pending {
-    pub(super) fn wait(self) -> Reply {
+    pub(super) fn wait(&self) -> Reply {
         self.0.recv_timeout(REPLY_TIMEOUT).unwrap_or(Reply::Unavailable)
     }
 
     /// Returns the reply if it has arrived.
     pub(super) fn poll(&self) -> Option<Reply> {
-        match self.0.try_recv() {
-            Err(mpsc::TryRecvError::Empty) => None,
+        self.wait_until(Instant::now())
+    }
+
+    pub(super) fn wait_until(&self, deadline: Instant) -> Option<Reply> {
+        match self.0.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            Err(mpsc::RecvTimeoutError::Timeout) => None,
             reply => Some(reply.unwrap_or(Reply::Unavailable)),
         }
     }

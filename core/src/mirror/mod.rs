@@ -4,6 +4,7 @@
 //! ```text
 //! assigner.rs   one thread per source: gives the partitions that this node leads to the fetchers
 //! fetcher.rs    one thread per source broker: fetches, converts and appends batches
+//! appends.rs    the appends of a fetcher that are being committed
 //! resume.rs     finds a partition's last batch, to compare it with the source
 //! sync.rs       one thread per source: runs topics.rs and acls.rs on the active controller's node, and offsets.rs
 //! jobs.rs       one thread per command: check.rs, consumers.rs, verify.rs with compare.rs
@@ -16,6 +17,7 @@
 //! thread may block on its source, so shutdown never waits for one.
 
 mod acls;
+mod appends;
 mod assigner;
 mod check;
 mod compare;
