@@ -83,10 +83,10 @@ impl PartitionCreation {
         self.waiting.contains_key(&group)
     }
 
-    /// Returns whether any partition is queued. Also stops counting quiescent Raft groups as young, so that
-    /// more partitions can be created.
+    /// Returns whether queued partitions may be created. Also stops counting quiescent Raft groups as young, so
+    /// that more partitions can be created.
     pub(super) fn begin_turn(&mut self, context: &ShardContext) -> bool {
-        if self.waiting.is_empty() {
+        if self.waiting.is_empty() || context.driver.is_overloaded() {
             return false;
         }
         let (driver, now_ms) = (&context.driver, context.now.mono_ms);

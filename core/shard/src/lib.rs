@@ -392,6 +392,9 @@ impl Shard {
     }
 
     fn raft_message(&mut self, from: NodeId, group: RaftGroupId, message: Message) {
+        if self.context.driver.is_expired(group, &message) {
+            return;
+        }
         if self.replication.is_not_known_yet(&self.context, group) {
             return self.replication.keep_early(&mut self.context, from, group, message);
         }
@@ -550,6 +553,11 @@ impl Shard {
     /// Sets the maximum number of Raft groups that a step may visit.
     pub fn set_visits_max(&mut self, visits_max: usize) {
         self.context.driver.set_visits_max(visits_max);
+    }
+
+    /// Records that a step has taken `handled` events from the inbox, in which `queued` remain.
+    pub fn report_inbox(&mut self, handled: usize, queued: usize) {
+        self.context.driver.report_inbox(handled, queued);
     }
 
     /// Returns the shard's replicas, for inspection by the simulator.

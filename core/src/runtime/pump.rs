@@ -200,24 +200,11 @@ impl Pump {
                 (read_at_ms, ran_before_ns) = (present.mono_ms, clock::thread_cpu_ns());
             }
             let visits_before = self.shard.borrow().driver().counters().visits;
-            for taken in 1..=MESSAGES_PER_STEP {
-                match self.router.next() {
-                    Some(Inbound::Event(event)) => {
-                        if let Event::Metadata(snapshot, _) = &event {
-                            self.peers.metadata(snapshot);
-                        }
-                        self.shard.borrow_mut().handle(event, present);
-                    }
-                    Some(Inbound::Inspect(inquiry)) => self.inspect(&inquiry),
-                    None => break,
-                }
-                if taken % MESSAGES_AT_A_TIME == 0 && now().mono_ms > present.mono_ms + INTAKE_MS {
-                    break;
-                }
-            }
+            let handled = self.handle_inbox(present);
             self.router.caught_up();
             self.peers.resume();
             let more = self.shard.borrow_mut().turn(present);
+            self.shard.borrow_mut().report_inbox(handled, self.router.queued());
             let outputs = self.shard.borrow_mut().take_outputs();
             self.carry_out(outputs);
             self.record_step_duration(present, ran_before_ns, visits_before);
@@ -234,6 +221,38 @@ impl Pump {
             }
         }
         wal.cancel().await;
+    }
+
+    /// Handles the items for one step. Returns how many it took from the queue.
+    fn handle_inbox(&self, present: Now) -> usize {
+        std::iter::from_fn(|| self.router.next_urgent()).for_each(|inbound| self.handle(inbound, present));
+        let (mut handled, mut untimed) = (0, 0);
+        while handled < MESSAGES_PER_STEP
+            && let Some(inbound) = self.router.next()
+        {
+            handled += 1;
+            untimed += inbound.message_count();
+            self.handle(inbound, present);
+            if untimed >= MESSAGES_AT_A_TIME {
+                if now().mono_ms > present.mono_ms + INTAKE_MS {
+                    break;
+                }
+                untimed = 0;
+            }
+        }
+        handled
+    }
+
+    fn handle(&self, inbound: Inbound, present: Now) {
+        match inbound {
+            Inbound::Event(event) => {
+                if let Event::Metadata(snapshot, _) = &event {
+                    self.peers.metadata(snapshot);
+                }
+                self.shard.borrow_mut().handle(event, present);
+            }
+            Inbound::Inspect(inquiry) => self.inspect(&inquiry),
+        }
     }
 
     /// Records a long step as a pause. If the step visited many Raft groups, also adapts the visit limit to

@@ -27,7 +27,7 @@ use chronik_wal::types::{NodeId, RaftGroupId, ShardId};
 use super::pump::MailboxItem;
 use crate::metadata::snapshot::Snapshot;
 use crate::shard::Event;
-use crate::shard::message::{Call, Message, Reply, Request};
+use crate::shard::message::{Call, Message, PeerMessage, Reply, Request};
 use crate::shard::report::Inquiry;
 
 /// Input from other nodes is paused when this many messages are queued for a shard's pump. The queue then
@@ -44,6 +44,29 @@ pub(crate) enum Inbound {
     Event(Event),
     /// The admin endpoint requests a shard report.
     Inspect(Inquiry),
+}
+
+impl Inbound {
+    /// Returns whether this item overtakes the queue. A delayed disk completion would hold up every commit, and make
+    /// a healthy disk look hung. A delayed message of the metadata quorum would depose the active controller.
+    fn is_urgent(&self) -> bool {
+        match self {
+            Self::Event(Event::TurnDurable(_) | Event::TurnRefused | Event::JobDone(..)) => true,
+            Self::Event(Event::Peer { message: PeerMessage::Raft { group, .. }, .. }) => {
+                *group == RaftGroupId::METADATA
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the number of messages that this item holds.
+    pub(crate) fn message_count(&self) -> usize {
+        match self {
+            Self::Event(Event::Peer { message: PeerMessage::Heartbeats(list), .. }) => list.len().max(1),
+            Self::Event(Event::Peer { message: PeerMessage::Leaders(list), .. }) => list.len().max(1),
+            _ => 1,
+        }
+    }
 }
 
 /// A callback that receives a reply.
@@ -136,6 +159,8 @@ pub struct Router {
     /// The value of `snapshot` when it was last read.
     latest: RefCell<Rc<LocalSnapshot>>,
     inbox: RefCell<VecDeque<Inbound>>,
+    /// Items that overtake the inbox.
+    urgent: RefCell<VecDeque<Inbound>>,
     wake: Wake,
     /// Signalled when the inbox is no longer full.
     room: Wake,
@@ -155,6 +180,7 @@ impl Router {
             latest: RefCell::new(Rc::new(LocalSnapshot(snapshot.load_full()))),
             snapshot,
             inbox: RefCell::default(),
+            urgent: RefCell::default(),
             wake: Wake::new(),
             room: Wake::new(),
             ways: RefCell::new(senders.iter().cloned().map(Way::new).collect()),
@@ -244,7 +270,7 @@ impl Router {
     /// node are always accepted.
     pub(crate) fn has_room(&self, shard: ShardId) -> bool {
         if shard == self.shard {
-            return self.inbox.borrow().len() < INBOX_MAX;
+            return !self.is_full();
         }
         self.ways.borrow().get(usize::from(shard.0)).is_some_and(|way| way.outbox.has_room())
     }
@@ -260,8 +286,15 @@ impl Router {
     }
 
     /// Adds an item to the pump's queue and wakes the pump.
-    pub(crate) fn receive(&self, inbound: Inbound) {
-        self.inbox.borrow_mut().push_back(inbound);
+    pub(crate) fn receive(&self, mut inbound: Inbound) {
+        if let Inbound::Event(Event::Peer { from, message: PeerMessage::Heartbeats(list) }) = &mut inbound {
+            for (group, message) in list.extract_if(.., |(group, _)| *group == RaftGroupId::METADATA) {
+                let message = PeerMessage::Raft { group, message };
+                self.urgent.borrow_mut().push_back(Inbound::Event(Event::Peer { from: *from, message }));
+            }
+        }
+        let queue = if inbound.is_urgent() { &self.urgent } else { &self.inbox };
+        queue.borrow_mut().push_back(inbound);
         self.wake.notify();
     }
 
@@ -278,14 +311,28 @@ impl Router {
         self.inbox.borrow_mut().pop_front()
     }
 
+    /// Removes and returns the oldest of the items that overtake that queue.
+    pub(crate) fn next_urgent(&self) -> Option<Inbound> {
+        self.urgent.borrow_mut().pop_front()
+    }
+
+    /// Returns the length of the pump's queue.
+    pub(crate) fn queued(&self) -> usize {
+        self.inbox.borrow().len()
+    }
+
+    fn is_full(&self) -> bool {
+        self.queued() + self.urgent.borrow().len() >= INBOX_MAX
+    }
+
     /// Returns whether the pump's queue has any items.
     pub(crate) fn has_inbound(&self) -> bool {
-        !self.inbox.borrow().is_empty()
+        self.queued() > 0 || !self.urgent.borrow().is_empty()
     }
 
     /// Waits while the pump's queue is full. Incoming messages stay in the mailbox meanwhile.
     pub(crate) async fn room(&self) {
-        while self.inbox.borrow().len() >= INBOX_MAX {
+        while self.is_full() {
             self.room.wait().await;
         }
     }
@@ -293,7 +340,7 @@ impl Router {
     /// Called after the pump has dequeued the messages for a step. Resumes reading from the mailbox if the
     /// pump's queue is no longer full.
     pub(crate) fn caught_up(&self) {
-        if self.inbox.borrow().len() < INBOX_MAX {
+        if !self.is_full() {
             self.room.notify();
         }
     }
@@ -381,6 +428,23 @@ mod tests {
             "batches are limited in size and keep their order"
         );
         assert!(received(0).is_empty());
+    }
+
+    #[test]
+    fn disk_completions_and_the_metadata_quorum_overtake_the_queue() {
+        let snapshot = SnapshotBuilder::new(NodeId(1), 1, ConfigMap::new()).current().clone();
+        let router = Router::new(ShardId(0), &[], Arc::new(ArcSwap::from_pointee(snapshot)));
+        let groups = [RaftGroupId(1), RaftGroupId::METADATA, RaftGroupId(2)];
+        let heartbeats = PeerMessage::Heartbeats(groups.map(|group| (group, Default::default())).into());
+        let others = groups.map(|group| PeerMessage::Raft { group, message: Default::default() });
+        for message in [heartbeats].into_iter().chain(others) {
+            router.receive(Inbound::Event(Event::Peer { from: NodeId(2), message }));
+        }
+        router.receive(Inbound::Event(Event::TurnDurable(chronik_wal::types::WalWriteNumber(1))));
+        let queued: Vec<usize> = std::iter::from_fn(|| Some(router.next()?.message_count())).collect();
+        assert_eq!(queued, [2, 1, 1]);
+        assert!(router.has_inbound());
+        assert_eq!(std::iter::from_fn(|| router.next_urgent()).count(), 3);
     }
 
     #[test]

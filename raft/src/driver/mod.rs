@@ -33,6 +33,7 @@
 //! replica could forget that the previous change was committed, and vote under a configuration that is two
 //! changes old.
 
+mod backlog;
 mod cached;
 mod durable;
 mod elections;
@@ -154,6 +155,8 @@ pub struct Driver {
     /// Groups that have signalled to their leader that they have no memory for more entries.
     short: BTreeSet<usize>,
     last_tick_ms: Option<u64>,
+    /// `None` if the last shard step left no work.
+    round: Option<backlog::Round>,
     /// The latest known time.
     now_ms: u64,
     /// Time (ms) until which only responses to `ask_quorum` count as contact with the quorum. It is set after
@@ -193,6 +196,7 @@ impl Driver {
             taken_bytes: 0,
             short: BTreeSet::new(),
             last_tick_ms: None,
+            round: None,
             now_ms: 0,
             trust_from_ms: 0,
             elections: BTreeSet::new(),
@@ -328,7 +332,11 @@ impl Driver {
         let group = self.slots[slot].as_mut().expect("a referenced slot holds a group");
         if !group.is_dirty {
             group.is_dirty = true;
-            self.dirty.push_back(slot);
+            // Admin requests and producer ids must not wait for thousands of partitions.
+            match group.id == RaftGroupId::METADATA && self.round.is_some() {
+                true => self.dirty.push_front(slot),
+                false => self.dirty.push_back(slot),
+            }
         }
     }
 

@@ -5,7 +5,7 @@
 //! - *Shorter than the longest election timeout* (twice the base timeout): the shard was busy, and the
 //!   messages that it missed may be in its inbox or in transit. Replayed ticks alone therefore neither make a
 //!   follower start an election nor make a leader check its quorum. The next regular tick may do so, after
-//!   the inbox has been processed. In the meantime, the shard delays client responses that require contact
+//!   the inbox has been processed (`backlog.rs`). In the meantime, the shard delays client responses that require contact
 //!   with the quorum ([`Driver::has_quorum_contact`]).
 //! - *Longer*: the process or the machine was suspended, and another replica has probably become leader.
 //!   Leaders step down before they serve any request (rule 22).
@@ -14,6 +14,7 @@
 //! that was quiescent during a pause cannot distinguish the pause from idleness. This is safe, because that
 //! leader has no recent contact with its quorum, and so sends no client response that requires such contact.
 
+use chronik_wal::types::RaftGroupId;
 use raft::StateRole;
 
 use super::Driver;
@@ -40,16 +41,26 @@ impl Driver {
         if due > 0 {
             self.last_tick_ms = Some(last + due * self.config.tick_ms);
             let timeout = self.config.election_ticks as u64;
-            if due >= timeout {
+            let allowed = self.allowed_ticks(due);
+            if due.max(self.round_ticks()) >= timeout {
                 self.trust_from_ms = now_ms + timeout * self.config.tick_ms;
             }
-            let awake: Vec<usize> = self.awake.difference(&fresh).copied().collect();
-            for slot in awake {
+            let ticks = if due >= PAUSE_ELECTION_TIMEOUTS * timeout { due } else { allowed };
+            if ticks > 0 {
+                let awake: Vec<usize> = self.awake.difference(&fresh).copied().collect();
+                awake.into_iter().for_each(|slot| self.tick_group(slot, ticks));
+                self.contact_stragglers(ticks);
+                self.hold_elections();
+                return;
+            }
+            let quorum = self.slot_of(RaftGroupId::METADATA);
+            if let Some(slot) = quorum.filter(|slot| self.awake.contains(slot) && !fresh.contains(slot)) {
                 self.tick_group(slot, due);
             }
-            self.contact_stragglers(due);
         }
-        self.hold_elections();
+        if !self.is_overloaded() {
+            self.hold_elections();
+        }
     }
 
     fn tick_group(&mut self, slot: usize, due: u64) {

@@ -1,5 +1,6 @@
 //! Tests of single-voter groups, as on a single-node broker, and of many groups on one driver.
 
+mod backlog;
 mod elections;
 mod members;
 mod memory;

@@ -1,0 +1,73 @@
+//! Holds the Raft clock while a shard is behind with its work. Pure.
+//!
+//! Timers that run ahead of the inbox depose leaders whose messages are merely queued. Each of these elections adds
+//! messages, so an overloaded cluster would never recover. The work is therefore counted in *rounds*: a round ends
+//! when the shard has done all the work that was pending at its start. The metadata quorum is exempt, because its
+//! messages overtake the queue.
+//!
+//! Invariants: the clock advances by at most one heartbeat interval per round. Every round ends, so a failed
+//! leader is still replaced. A suspension and the contact with a quorum are measured in real time (rule 22).
+
+use chronik_wal::types::RaftGroupId;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Driver;
+
+/// The work that remains of the current round.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Round {
+    /// The ticks that have been due since the round began.
+    ticks: u64,
+    messages: usize,
+    /// The value of the visit counter at which the round's groups have been visited.
+    visits_until: u64,
+}
+
+impl Driver {
+    /// Records that a shard step has taken `handled` messages from its inbox, in which `queued` remain.
+    pub fn report_inbox(&mut self, handled: usize, queued: usize) {
+        if let Some(round) = &mut self.round {
+            round.messages = round.messages.saturating_sub(handled).min(queued);
+            if round.messages > 0 || (self.counters.visits < round.visits_until && !self.dirty.is_empty()) {
+                return;
+            }
+        }
+        self.round = (queued > 0 || !self.dirty.is_empty()).then(|| Round {
+            ticks: 0,
+            messages: queued,
+            visits_until: self.counters.visits + self.dirty.len() as u64,
+        });
+    }
+
+    /// Returns whether work has been pending for longer than a heartbeat interval. Optional work should then wait.
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        self.round_ticks() > self.config.heartbeat_ticks as u64
+    }
+
+    /// Returns whether a message has been queued for too long to be worth handling.
+    #[must_use]
+    pub fn is_expired(&self, group: RaftGroupId, message: &Message) -> bool {
+        let Some(round) = self.round.filter(|round| round.messages > 0) else { return false };
+        let election_timeouts = match message.get_msg_type() {
+            // The leader has given up this transfer.
+            MessageType::MsgTimeoutNow => 1,
+            // A slow node would otherwise never catch up with the timers of faster ones.
+            MessageType::MsgHeartbeat | MessageType::MsgRequestPreVote => 4,
+            _ => return false,
+        };
+        group != RaftGroupId::METADATA && round.ticks >= election_timeouts * self.config.election_ticks as u64
+    }
+
+    pub(super) fn round_ticks(&self) -> u64 {
+        self.round.map_or(0, |round| round.ticks)
+    }
+
+    /// Returns how many of the `due` ticks the current round still allows.
+    pub(super) fn allowed_ticks(&mut self, due: u64) -> u64 {
+        let Some(round) = &mut self.round else { return due };
+        let allowed = (self.config.heartbeat_ticks as u64).saturating_sub(round.ticks);
+        round.ticks += due;
+        due.min(allowed)
+    }
+}
