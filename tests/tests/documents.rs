@@ -176,7 +176,7 @@ fn generated_tables_match_the_code() {
     configuration.holds("brokers", &tables::brokers());
     configuration.holds("elsewhere", &tables::elsewhere());
     Page::at("core/docs/commands.md").holds("commands", &tables::commands());
-    Page::at("core/docs/operations.md").holds("metrics", &tables::metrics());
+    Page::at("core/docs/monitoring.md").holds("metrics", &tables::metrics());
     let mut protocol = Page::at("core/docs/protocol.md");
     protocol.holds("apis", &tables::apis());
     let missing = protocol.rows_after("## Unsupported APIs");

@@ -299,7 +299,7 @@ pub struct StartArgs {
     /// with keys.
     #[arg(long, value_name = "SOURCE")]
     pub store_credentials: Option<String>,
-    /// Additional CA certificates (PEM) trusted to sign the object store's certificate.
+    /// Additional CA certificates (PEM, JKS or PKCS12) trusted to sign the object store's certificate.
     #[arg(long, value_name = "FILE")]
     pub store_ca_file: Option<String>,
     /// Maximum time in milliseconds that records wait for their upload to the object store. Default: 600000.
@@ -336,7 +336,7 @@ pub struct StartArgs {
     /// ssl.key.password or ssl.keystore.password.
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<String>,
-    /// CA certificates (PEM) trusted to sign client and node certificates.
+    /// CA certificates (PEM, JKS or PKCS12) trusted to sign client and node certificates.
     #[arg(long, value_name = "FILE")]
     pub tls_trusted: Option<String>,
     /// Certificate revocation lists (PEM).

@@ -62,6 +62,7 @@ pub fn topics() -> String {
 pub fn groups() -> String {
     let rows = group_configs()
         .iter()
+        .filter(|config| config.support != Support::Unsupported)
         .map(|config| [format!("`{}`", config.name), default(config), config.documentation.to_owned()]);
     table(["group config", "default", "meaning"], rows)
 }

@@ -69,6 +69,7 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     assert!(outputs[0].contains("broker 1 at 127.0.0.1:9092"), "{}", outputs[0]);
     assert_eq!(outputs[2].trim(), "1000");
 
+    let monitoring = Page::at("core/docs/monitoring.md");
     let operations = Page::at("core/docs/operations.md");
     let get = |url: &str| run(url, Command::new("curl").args(["--fail", "--silent", "--show-error", url]));
     let urls = operations.rows_after("## Watching a node");
@@ -77,7 +78,7 @@ fn a_broker_with_nothing_configured_serves_what_the_pages_show() {
     let types = answers[0].lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     for (series, kind) in types {
         assert!(
-            operations.text.contains(&format!("| `{series}` | {kind} |")),
+            monitoring.text.contains(&format!("| `{series}` | {kind} |")),
             "the page does not list the {kind} {series}"
         );
     }
