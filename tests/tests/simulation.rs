@@ -128,6 +128,20 @@ fn fresh_seeds_of_lost_directories() {
     fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::LostDirectories));
 }
 
+#[test]
+fn fresh_seeds_of_overload() {
+    fresh(FRESH / 10, |seed| RunPlan::with_lasting(seed, LastingFault::Overloaded));
+}
+
+/// In these runs, the overloaded node leads the metadata quorum or a partition, and its heartbeats arrive in time.
+#[test]
+#[ignore = "slow: run tests/run-ignored"]
+fn an_overloaded_leader_is_replaced() {
+    for seed in [23, 110, 200] {
+        run(&RunPlan::with_lasting(seed, LastingFault::Overloaded)).unwrap_or_else(|why| panic!("{why}"));
+    }
+}
+
 /// Bugs that stop clients although a healthy majority exists.
 #[cfg(debug_assertions)]
 #[test]
@@ -143,6 +157,7 @@ fn planted_bugs_of_lasting_faults_are_found() {
     ] {
         find_planted(Planted::Within(bug), 0, |seed| RunPlan::with_lasting(seed, fault));
     }
+    find_planted(Planted::CompletionsQueued, 0, |seed| RunPlan::with_lasting(seed, LastingFault::Overloaded));
 }
 
 /// Write caching, with kills and power cuts just after early acknowledgements.

@@ -147,7 +147,9 @@ impl Shard {
                 Some(Impairment::DiskSlow) => found.add(
                     Kind::DiskSlow,
                     node.0,
-                    &format!("WAL writes are far slower on node {node} than on the other nodes"),
+                    &format!(
+                        "WAL writes or queued requests take far longer on node {node} than on the other nodes"
+                    ),
                 ),
                 Some(Impairment::PartialNetwork) => found.add(
                     Kind::PartialNetwork,

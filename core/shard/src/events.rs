@@ -113,6 +113,19 @@ pub enum Event {
     Stop,
 }
 
+impl Event {
+    /// Returns whether this event overtakes the shard's queue. A delayed disk completion would hold up every commit,
+    /// and make a healthy disk look hung. A delayed message of the metadata quorum would depose the active controller.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        match self {
+            Self::TurnDurable(_) | Self::TurnRefused | Self::JobDone(..) => true,
+            Self::Peer { message: PeerMessage::Raft { group, .. }, .. } => *group == RaftGroupId::METADATA,
+            _ => false,
+        }
+    }
+}
+
 /// Identifies a job within a shard. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobId(pub u64);

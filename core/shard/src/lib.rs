@@ -557,6 +557,7 @@ impl Shard {
 
     /// Records that a step has taken `handled` events from the inbox, in which `queued` remain.
     pub fn report_inbox(&mut self, handled: usize, queued: usize) {
+        self.fitness.disk.backlog_seen(self.context.driver.backlog_ms());
         self.context.driver.report_inbox(handled, queued);
     }
 

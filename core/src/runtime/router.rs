@@ -47,18 +47,6 @@ pub(crate) enum Inbound {
 }
 
 impl Inbound {
-    /// Returns whether this item overtakes the queue. A delayed disk completion would hold up every commit, and make
-    /// a healthy disk look hung. A delayed message of the metadata quorum would depose the active controller.
-    fn is_urgent(&self) -> bool {
-        match self {
-            Self::Event(Event::TurnDurable(_) | Event::TurnRefused | Event::JobDone(..)) => true,
-            Self::Event(Event::Peer { message: PeerMessage::Raft { group, .. }, .. }) => {
-                *group == RaftGroupId::METADATA
-            }
-            _ => false,
-        }
-    }
-
     /// Returns the number of messages that this item holds.
     pub(crate) fn message_count(&self) -> usize {
         match self {
@@ -293,7 +281,8 @@ impl Router {
                 self.urgent.borrow_mut().push_back(Inbound::Event(Event::Peer { from: *from, message }));
             }
         }
-        let queue = if inbound.is_urgent() { &self.urgent } else { &self.inbox };
+        let is_urgent = matches!(&inbound, Inbound::Event(event) if event.is_urgent());
+        let queue = if is_urgent { &self.urgent } else { &self.inbox };
         queue.borrow_mut().push_back(inbound);
         self.wake.notify();
     }

@@ -18,6 +18,8 @@ use super::Driver;
 pub(super) struct Round {
     /// The ticks that have been due since the round began.
     ticks: u64,
+    /// Whether the last of those ticks were left out.
+    is_held: bool,
     messages: usize,
     /// The value of the visit counter at which the round's groups have been visited.
     visits_until: u64,
@@ -34,15 +36,22 @@ impl Driver {
         }
         self.round = (queued > 0 || !self.dirty.is_empty()).then(|| Round {
             ticks: 0,
+            is_held: false,
             messages: queued,
             visits_until: self.counters.visits + self.dirty.len() as u64,
         });
     }
 
-    /// Returns whether work has been pending for longer than a heartbeat interval. Optional work should then wait.
+    /// Returns whether the clock is held. Optional work should then wait for the first step of the next round.
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
-        self.round_ticks() > self.config.heartbeat_ticks as u64
+        self.round.is_some_and(|round| round.is_held)
+    }
+
+    /// Returns how long the oldest work has been pending at least, or 0 unless the clock is held.
+    #[must_use]
+    pub fn backlog_ms(&self) -> u64 {
+        if self.is_overloaded() { self.round_ticks() * self.config.tick_ms } else { 0 }
     }
 
     /// Returns whether a message has been queued for too long to be worth handling.
@@ -68,6 +77,7 @@ impl Driver {
         let Some(round) = &mut self.round else { return due };
         let allowed = (self.config.heartbeat_ticks as u64).saturating_sub(round.ticks);
         round.ticks += due;
+        round.is_held = allowed == 0;
         due.min(allowed)
     }
 }

@@ -50,11 +50,10 @@ impl Driver {
                 let awake: Vec<usize> = self.awake.difference(&fresh).copied().collect();
                 awake.into_iter().for_each(|slot| self.tick_group(slot, ticks));
                 self.contact_stragglers(ticks);
-                self.hold_elections();
-                return;
-            }
-            let quorum = self.slot_of(RaftGroupId::METADATA);
-            if let Some(slot) = quorum.filter(|slot| self.awake.contains(slot) && !fresh.contains(slot)) {
+            } else if let Some(slot) = self.slot_of(RaftGroupId::METADATA)
+                && self.awake.contains(&slot)
+                && !fresh.contains(&slot)
+            {
                 self.tick_group(slot, due);
             }
         }

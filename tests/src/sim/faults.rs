@@ -244,6 +244,7 @@ impl World {
     fn clear_disk_faults(&mut self, node: usize) {
         let own = &mut self.nodes[node];
         (own.delay_us_max, own.slow_write_us, own.is_wal_hung, own.are_files_hung) = (400, 0, false, false);
+        own.step_us = 0;
         self.nodes[node].disk.set_faults(SimFaults::default());
     }
 

@@ -96,6 +96,9 @@ pub struct Host {
     /// These entries stay in memory regardless of the memory budget.
     opened_bytes: usize,
     inbox: VecDeque<Event>,
+    /// The events that overtake the inbox while steps take time.
+    urgent: Vec<Event>,
+    busy_until_us: u64,
     /// Time and number of the next scheduled shard step.
     planned: Option<(u64, u64)>,
     jobs: VecDeque<(JobId, Job)>,
@@ -141,6 +144,9 @@ pub struct Node {
     pub are_files_hung: bool,
     /// Additional duration of each WAL write, in microseconds.
     pub slow_write_us: u64,
+    /// Duration of a shard step, in microseconds. If it is not 0, events queue up.
+    pub step_us: u64,
+    reports_inbox: bool,
     scrubs: bool,
     /// A directory whose files the node may not write.
     pub denied: Option<PathBuf>,
@@ -189,6 +195,8 @@ impl Node {
             is_wal_hung: false,
             are_files_hung: false,
             slow_write_us: 0,
+            step_us: 0,
+            reports_inbox: plan.lasting.is_some(),
             scrubs: plan.lasting.is_some_and(|fault| {
                 matches!(
                     fault,
@@ -299,6 +307,8 @@ impl Node {
                 shard,
                 opened_bytes,
                 inbox,
+                urgent: Vec::new(),
+                busy_until_us: 0,
                 planned: None,
                 jobs,
                 running: BTreeMap::new(),
@@ -395,7 +405,13 @@ impl Node {
                 {
                     return told.push(Told::Reply(id, reply));
                 }
-                host.inbox.push_back(event);
+                match self.step_us > 0
+                    && event.is_urgent()
+                    && self.planted != Some(Planted::CompletionsQueued)
+                {
+                    true => host.urgent.push(event),
+                    false => host.inbox.push_back(event),
+                }
                 let at_us = self.queue.now_us() + rng.random_range(0..60);
                 self.plan_turn(shard, at_us);
             }
@@ -471,6 +487,7 @@ impl Node {
 
     fn plan_turn(&mut self, shard: usize, at_us: u64) {
         let Some(host) = self.hosts.get_mut(shard) else { return };
+        let at_us = at_us.max(host.busy_until_us);
         if host.planned.is_some_and(|(planned_us, _)| planned_us <= at_us) {
             return;
         }
@@ -486,6 +503,9 @@ impl Node {
             return;
         }
         host.planned = None;
+        host.busy_until_us = self.queue.now_us() + self.step_us;
+        host.urgent.drain(..).for_each(|event| host.shard.handle(event, now));
+        let queued = host.inbox.len();
         for _ in 0..rng.random_range(1..=8) {
             let Some(event) = host.inbox.pop_front() else { break };
             host.shard.handle(event, now);
@@ -494,6 +514,9 @@ impl Node {
             consumer.fetch(&mut host.shard, ShardId(shard as u16), now);
         }
         let more = host.shard.turn(now);
+        if self.reports_inbox {
+            host.shard.report_inbox(queued - host.inbox.len(), host.inbox.len());
+        }
         let mut outputs = host.shard.take_outputs();
         if let Some(consumer) = host.consumer.as_mut().filter(|_| outputs.fatal.is_none()) {
             self.summaries_compared += consumer.check(&host.shard, &mut outputs);

@@ -63,6 +63,8 @@ pub enum Planted {
     AnsweredTwice,
     /// Some responses are never sent.
     AnswerLost,
+    /// Disk completions wait in the queue of an overloaded shard.
+    CompletionsQueued,
     /// A response reports a higher high watermark than the partition has.
     WatermarkAhead,
     /// A node whose disk was wiped returns with its old replica identity.

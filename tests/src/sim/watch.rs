@@ -16,7 +16,7 @@ use chronik_core::shard::Partition;
 use chronik_core::shard::Shard;
 use chronik_raft::leadership::Leadership;
 use chronik_wal::entry::LogEntry;
-use chronik_wal::types::{PeerId, RaftGroupId, RaftIndex, Term};
+use chronik_wal::types::{PeerId, RaftGroupId, RaftGroupMap, RaftIndex, Term};
 
 use super::producers::ProducerHistory;
 
@@ -62,7 +62,7 @@ struct History {
 pub struct Watch {
     terms: BTreeMap<(RaftGroupId, Term), usize>,
     histories: BTreeMap<RaftGroupId, History>,
-    replicas: BTreeMap<(usize, RaftGroupId), Replica>,
+    replicas: BTreeMap<usize, RaftGroupMap<Replica>>,
     leading: BTreeMap<RaftGroupId, Leading>,
     /// The node and disk number that each replica is stored on.
     disks: BTreeMap<(RaftGroupId, PeerId), (usize, u64)>,
@@ -124,7 +124,7 @@ impl Watch {
 
     /// Discards the observed replica states of a process that has exited.
     pub fn node_died(&mut self, node: usize) {
-        self.replicas.retain(|(other, _), _| *other != node);
+        self.replicas.remove(&node);
     }
 
     /// Notes that a node's replicas were restored from an older copy of its disk.
@@ -154,7 +154,7 @@ impl Watch {
                 local_start: partition.local_start().0,
                 durable: driver.persisted(group).min(driver.commit(group)),
             };
-            if self.replicas.get(&(node, group)) == Some(&now) {
+            if self.replicas.get(&node).and_then(|replicas| replicas.get(&group)) == Some(&now) {
                 continue;
             }
             if let Leadership::Leader { term } | Leadership::Elected { term } = leadership {
@@ -171,7 +171,12 @@ impl Watch {
             let start = self.local_starts.entry(group).or_insert(0);
             *start = now.local_start.max(*start);
             // A replica that was removed and added again is a new replica, which starts empty.
-            let before = self.replicas.insert((node, group), now).filter(|before| before.peer == now.peer);
+            let before = self
+                .replicas
+                .entry(node)
+                .or_default()
+                .insert(group, now)
+                .filter(|before| before.peer == now.peer);
             self.check_incarnation(node, disk, shard, group, before.is_none())?;
             let from = before.map_or(0, |before| before.applied);
             if let Some(before) = before

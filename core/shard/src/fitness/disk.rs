@@ -1,4 +1,4 @@
-//! Watches the disk operations of one shard. Pure.
+//! Watches the disk operations and the queue of one shard. Pure.
 //!
 //! Invariant: a stall is counted in checks, which are at least a second apart, and not on the clock. A paused
 //! process therefore does not mistake the pause for a stall of its disk.
@@ -21,6 +21,8 @@ const EXTENDED_CHECKS: u32 = 30;
 pub(crate) struct DiskSample {
     /// The mean duration of the WAL writes since the last check, or the age of one that is overdue.
     pub(super) latency_ms: Option<u64>,
+    /// The longest wait in the shard's queue since the last check.
+    pub(super) backlog_ms: u64,
     /// The age of the oldest pending operation.
     pub(crate) pending_ms: u64,
     pub(crate) is_stalled: bool,
@@ -52,6 +54,7 @@ pub(crate) struct DiskWatch {
     extended_checks: u32,
     writes: u64,
     write_ms: u64,
+    backlog_ms: u64,
     /// Whether the disk has rejected the WAL write in flight.
     pub(crate) is_write_refused: bool,
     pub(crate) last: DiskSample,
@@ -74,6 +77,10 @@ impl DiskWatch {
     /// Records that a piece of a new WAL segment was written while no WAL write was in flight.
     pub(crate) fn segment_progressed(&mut self) {
         self.wal_progress = Oldest::default();
+    }
+
+    pub(crate) fn backlog_seen(&mut self, backlog_ms: u64) {
+        self.backlog_ms = self.backlog_ms.max(backlog_ms);
     }
 
     pub(crate) fn write_done(&mut self, took_ms: u64) {
@@ -99,6 +106,7 @@ impl DiskWatch {
         let stall_ms = |ms| timing.scaled(ms) + self.extension_ms;
         self.last = DiskSample {
             latency_ms: mean_ms.or((waited_ms > 0).then_some(waited_ms)),
+            backlog_ms: std::mem::take(&mut self.backlog_ms),
             pending_ms: wal_ms.max(files_ms),
             is_stalled: !is_full && (wal_ms >= stall_ms(WAL_STALL_MS) || files_ms >= stall_ms(FILE_STALL_MS)),
             is_full,

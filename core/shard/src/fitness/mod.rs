@@ -219,6 +219,9 @@ impl Fitness {
         let timing = context.limits.timing;
         self.shards.values_mut().for_each(|shard| shard.age_ms += CHECK_MS);
         let latency_ms = self.shards.values_mut().filter_map(|shard| shard.disk.latency_ms.take()).max();
+        let backlog_ms = self.shards.values().map(|shard| shard.disk.backlog_ms).max().unwrap_or(0);
+        // A short queue is no fault. The other nodes still learn of it, so that they do not add their partitions.
+        let latency_ms = latency_ms.max((backlog_ms >= timing.election_timeout_ms).then_some(backlog_ms));
         if let Some(latency_ms) = latency_ms {
             let is_slow = latency_ms >= SLOW_WRITE_MS
                 && self.is_majority(|peer| peer.latency_ms <= latency_ms / SLOW_FACTOR);
@@ -228,7 +231,7 @@ impl Fitness {
             } else {
                 self.slow_ms.saturating_sub(CHECK_MS)
             };
-            self.own.latency_ms = latency_ms;
+            self.own.latency_ms = latency_ms.max(backlog_ms);
         }
         // A stall says nothing about the disk's speed after it.
         if lasted(&mut self.idle_ms, latency_ms.is_none()) >= IDLE_MS

@@ -30,7 +30,9 @@ impl Impairment {
             Self::PartialNetwork => {
                 "this node cannot exchange messages with a node that other nodes can reach"
             }
-            Self::DiskSlow => "WAL writes are far slower on this node than on the other nodes",
+            Self::DiskSlow => {
+                "WAL writes or queued requests take far longer on this node than on the other nodes"
+            }
             Self::DiskFull => "the disk of this node is full",
             Self::DiskStalled => "the disk of this node does not complete its operations",
         }

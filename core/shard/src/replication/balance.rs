@@ -124,7 +124,7 @@ impl Replication {
         };
         balance.under_way.retain(is_transferring);
         while self.balance.under_way.len() < TRANSFERS_MAX
-            && !context.driver.is_overloaded()
+            && (impairment.is_some() || !context.driver.is_overloaded())
             && let Some(group) = self.balance.to_check.pop()
         {
             match impairment {

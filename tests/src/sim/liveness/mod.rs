@@ -46,6 +46,8 @@ pub enum LastingFault {
     FullDisk,
     /// One node runs only for moments.
     Starved,
+    /// One node handles messages more slowly than they arrive. Its disk must not get the blame.
+    Overloaded,
     /// Each of the six bits keeps one node from connecting to another.
     Firewall(u8),
     /// Closed segments of all nodes lose a bit or their file, but those of one partition on only one node.
@@ -85,6 +87,11 @@ impl World {
                 self.pause(node);
                 let pause_us = self.rng.random_range(50_000..900_000);
                 self.queue.after(pause_us, WorldEvent::Resume(node));
+            }
+            Some(_) if fault == LastingFault::Overloaded => {
+                if let Some(one) = self.conditions().iter().find(|one| one.is(Kind::DiskStalled)) {
+                    return Err(format!("node {} reports with a healthy disk: {one}", one.node));
+                }
             }
             // The other program also takes the space that the node frees.
             Some(&[node])
@@ -139,6 +146,7 @@ impl World {
             }
             LastingFault::FullDisk => self.leave_free(node, FREE_BYTES),
             LastingFault::Starved => {}
+            LastingFault::Overloaded => self.nodes[node].step_us = write_us / 20,
             LastingFault::Firewall(bits) => {
                 let pairs = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)].into_iter().enumerate();
                 let blocked: Vec<_> =
@@ -240,7 +248,7 @@ impl World {
             | LastingFault::LostDirectories => {
                 return self.expect_no_condition();
             }
-            LastingFault::Starved => return Ok(()),
+            LastingFault::Starved | LastingFault::Overloaded => return Ok(()),
         };
         match self.conditions() {
             found if found.iter().any(|one| one.is(kind)) => Ok(()),
