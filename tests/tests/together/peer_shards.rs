@@ -1,5 +1,7 @@
 //! Tests that replication needs no cross-shard messages if all nodes have the same number of shards.
 
+use std::time::Instant;
+
 use chronik_net::codec::ErrorCode;
 use chronik_tests::cluster::{Cluster, FORM_TIMEOUT, Options};
 use chronik_tests::records::batch;
@@ -8,6 +10,9 @@ use chronik_tests::{http, lock, report};
 
 const PARTITIONS: i32 = 8;
 const BATCHES: i32 = 100;
+
+/// On each of the three nodes, seven shards send their health status to shard 0 once a second.
+const STATUS_MESSAGES_PER_SECOND: f64 = 3.0 * 7.0;
 
 #[test]
 #[ignore = "slow: run tests/run-ignored"]
@@ -19,20 +24,27 @@ fn a_replicated_batch_needs_no_message_between_shards() {
     cluster.wait_in_sync("spread", FORM_TIMEOUT);
     let leaders: Vec<i32> = (0..PARTITIONS).map(|partition| cluster.leader("spread", partition)).collect();
     let mut connections: Vec<_> = leaders.iter().map(|leader| cluster.connect(*leader)).collect();
-    let mut messages_after_producing = || {
+    let mut produce = || {
         for (partition, connection) in (0..).zip(&mut connections) {
             for _ in 0..BATCHES {
-                let answer = connection.produce("spread", partition, batch(&[b"value"])).expect("a response");
-                assert_eq!(answer.error, ErrorCode::None);
+                let response =
+                    connection.produce("spread", partition, batch(&[b"value"])).expect("a response");
+                assert_eq!(response.error, ErrorCode::None);
             }
         }
+    };
+    let messages = || {
         (1..=3).map(|id| http::metric(&cluster.admin_address(id), "chronik_shard_mail_total")).sum::<f64>()
     };
     // The first round moves each client connection to its partition's shard.
-    let before = messages_after_producing();
-    let per_batch = (messages_after_producing() - before) / f64::from(PARTITIONS * BATCHES);
+    produce();
+    let (started_at, before) = (Instant::now(), messages());
+    produce();
+    let sent = messages() - before;
+    let statuses = STATUS_MESSAGES_PER_SECOND * started_at.elapsed().as_secs_f64();
+    let per_batch = (sent - statuses) / f64::from(PARTITIONS * BATCHES);
     report(&format!("{per_batch:.3} cross-shard messages per replicated batch"));
     // If replication crossed shards, each batch would cause four messages: one for each of its two appends
     // and two responses.
-    assert!(per_batch < 0.5, "{per_batch:.3}");
+    assert!(per_batch < 0.1, "{per_batch:.3}");
 }
